@@ -25,6 +25,17 @@ LOG_VERSION: Final[int]
 """Of a log region that has records which version 1 (LAYOUT_VERSION) does not know; both are read."""
 LONG_NAMES_LOG_VERSION: Final[int]
 """Of the log region of a shard that has had a field or member of over 65,522 bytes."""
+FRAME_HEADER: Final[dict[str, int]]
+"""The constants of `protocol/src/lines/header.rs`."""
+HUB_WIRE: Final[dict[str, int]]
+"""The constants of `protocol/src/hub_wire.rs`."""
+FRAME_HEADER_BYTES: Final[int]
+PAGE_BYTES: Final[int]
+FLAGS_AT: Final[int]
+"""The offset of the flags in a log record."""
+FLAG_MORE: Final[int]
+MAX_LEASE_MS: Final[int]
+COMPACT_ENTRIES_MAX: Final[int]
 SLOT_COUNT: Final[int]
 MAX_KEY_BYTES: Final[int]
 MAX_VALUE_BYTES: Final[int]
@@ -37,8 +48,6 @@ SHARE_MINIMUM_DIVISOR: Final[int]
 """A shard keeps at least this part of its share as its limit."""
 ROOM_DIVISOR: Final[int]
 """A cache has room while its shards leave this part of all memory unneeded."""
-MAX_FRAME_BYTES: Final[int]
-"""Largest frame of `LogTailer.poll_frame`."""
 POLICIES: Final[tuple[str, ...]]
 """Names of the eviction policies, as in Redis' `maxmemory-policy`."""
 FAIL_POINTS: Final[tuple[str, ...]]
@@ -395,8 +404,6 @@ LARGE_LINE_BYTES: Final[int]
 def format_line(memory_fd: int) -> None:
     """Make a new object of LINE_BYTES or LARGE_LINE_BYTES zeros a line: two rings between a client on the host and a worker. It must not be able to shrink."""
 
-PARKED_MAX: Final[int]
-"""Blocked commands of one shard."""
 PARKED_BYTES_MAX: Final[int]
 """Their memory."""
 
@@ -611,9 +618,6 @@ class SocketGuard:
 
     is_whole: bool
     """Whether the number still stands for that socket."""
-
-def unbundle(header: bytes, payload: bytes) -> list[tuple[bytes, bytes]]:
-    """The replies in a message: itself, unless it answers a bundle of `Dispatcher`."""
 
 def load_libzmq(module_path: str) -> bool:
     """Resolve libzmq's functions through pyzmq's extension module. False if it does not export them."""
@@ -1104,8 +1108,6 @@ class Owner:
         Raises `CommandError`: WRONGSET, UNAVAILABLE, OOM, NOSPACE, ERR."""
     def drop_slots(self, slots: bytes, budget_us: int) -> bool:
         """Delete some entries of these unserved slots; True when none is left. Raises `CommandError`."""
-    def lease_epoch(self) -> int:
-        """The epoch in which the shard may write now; 0 if it is fenced, 1 if it is in no cluster."""
     @property
     def is_replica(self) -> bool: ...
     @property

@@ -51,17 +51,30 @@ ShmcacheError
 
 import functools
 import sys
-from typing import Any, Final
+from typing import Any, Final, Self
+
+from .compat.error_texts import reason_in
 
 # Values of an error's field `reason`, for codes that have several meanings (docs/internals/protocol.md).
+BAD_PAYLOAD: Final = "bad_payload"
 IN_MEMORY: Final = "in_memory"
+LIBRARY_EXISTS: Final = "library_exists"
 NO_FUNCTION: Final = "no_function"
+NO_KEY: Final = "no_key"
 OUTSTANDING: Final = "outstanding"
 REPLICA: Final = "replica"
+WORKER_EXITED: Final = "worker_exited"
 
 
 class ShmcacheError(Exception):
     """The base class of all shmcache errors."""
+
+    finding = ""
+    """The message before `with_remedy`."""
+
+    def with_remedy(self, remedy: str) -> Self:
+        self.finding, self.args = str(self), (f"{self}: {remedy}",)
+        return self
 
 
 def join_redis_py(error: ShmcacheError) -> None:
@@ -230,6 +243,8 @@ class OutcomeUnknown(Unavailable):
     This includes a write that was sent again and then refused.
     """
 
+    reason = ""
+
 
 class NotAuthorized(Unavailable):
     """The server refused the handshake: a key is missing, wrong or not authorized."""
@@ -379,31 +394,16 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
     "STALE": TooStale,
     "RELEASE": ReleaseMismatch,
 }
-_REASONS_OF_OLDER_SERVERS: Final = {
-    "ERR": ("Function not found", NO_FUNCTION),
-    "LIMIT": ("(outstanding_per_", OUTSTANDING),
-    "NOTDURABLE": ("executed in memory", IN_MEMORY),
-    "READONLY": ("replica", REPLICA),
-}
-"""By code: the words by which a server that sends no `reason` says it."""
 
 
-def _set_reason(error: ResponseError | NotDurable | LimitExceeded, code: str, message: str, fields: dict[str, Any] | None) -> None:
-    if fields and "reason" in fields:
-        error.reason = fields["reason"]
-    elif (older := _REASONS_OF_OLDER_SERVERS.get(code)) and older[0] in message:
-        error.reason = older[1]
-
-
-def is_of_exited_worker(error: OutcomeUnknown) -> bool:
-    """Whether a router says that a worker has died with the request, which therefore cannot start any more."""
-    return " has exited; " in str(error)
+def _reason(code: str, message: str, fields: dict[str, Any] | None) -> str:
+    return (fields or {}).get("reason") or reason_in(code, message)
 
 
 def from_reply(code: str, message: str, fields: dict[str, Any] | None = None) -> ResponseError:
     """The error of one failed command; an unknown code gives a plain `ResponseError`."""
     error = _BY_CODE.get(code, ResponseError)(code, message)
-    _set_reason(error, code, message, fields)
+    error.reason = _reason(code, message, fields)
     return error
 
 
@@ -416,6 +416,6 @@ def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) 
         message += ". If a replica is gone for good, lower `ack` or `--replicas`, or run `shmcache replicas --forget ID`"
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
     error = refusal(message)
-    if isinstance(error, NotDurable | LimitExceeded):
-        _set_reason(error, code, message, fields)
+    if isinstance(error, NotDurable | LimitExceeded | OutcomeUnknown):
+        error.reason = _reason(code, message, fields)
     return error

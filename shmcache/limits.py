@@ -2,8 +2,10 @@
 
 from typing import Final
 
+from . import _engine
+
 # --- wire protocol and clients -------------------------------------------------------------------
-HEADER_BYTES: Final = 24
+HEADER_BYTES: Final = _engine.FRAME_HEADER_BYTES
 """Size of a frame's header (docs/internals/protocol.md)."""
 MESSAGE_BYTES_MAX: Final = 512 * 1024 * 1024 + 1024 * 1024
 """Largest payload of one message: one value of 512 MiB, its key and the framing."""
@@ -364,7 +366,7 @@ RESHARD_ENTRY_BYTES: Final = 20
 RESHARD_PART_BYTES_MIN: Final = 2 << 20
 RESHARD_FRAME_BYTES: Final = 2 << 20
 """Copied at a time by each thread."""
-PAGE_BYTES: Final = 4_096
+PAGE_BYTES: Final = _engine.PAGE_BYTES
 """Write logs are whole pages."""
 METRICS_CONNECTIONS_MAX: Final = 16
 """Connections to the metrics endpoint at a time; one more is closed at once."""
@@ -683,11 +685,11 @@ assert ACK_PAUSE_MS_MAX * 4 < LINK_SILENCE_MS_MAX
 assert SLICE_BYTES_MIN <= SLICE_BYTES <= STEP_BYTES_MAX <= SLICE_BYTES_MAX
 assert SLICES_AHEAD_S < ANSWER_S_MIN
 # --- pub/sub channels -------------------------------------------------------------------------------
-CHANNEL_NAME_BYTES_MAX: Final = 4_096
+CHANNEL_NAME_BYTES_MAX: Final = _engine.HUB_WIRE["NAME_BYTES_MAX"]
 """Of a channel's name or a pattern."""
-CHANNEL_MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+CHANNEL_MESSAGE_BYTES_MAX: Final = _engine.HUB_WIRE["PAYLOAD_BYTES_MAX"]
 """What `channel_message_size` may be set to."""
-CHANNEL_SUBSCRIPTIONS_MAX: Final = 1_000_000
+CHANNEL_SUBSCRIPTIONS_MAX: Final = _engine.HUB_WIRE["SUBSCRIPTIONS_MAX"]
 """Channels and patterns of one subscriber object."""
 CHANNEL_PATTERNS_MAX: Final = 102_400
 """Different patterns in use at one hub."""
@@ -1072,7 +1074,7 @@ REPLICA_BEHIND_S: Final = 5.0
 # --- collections ------------------------------------------------------------------------------------
 HASH_COMPACT_ENTRIES: Final = 512
 """The default of `--hash-compact-entries`, as in Redis."""
-COMPACT_ENTRIES_MAX: Final = 65_536
+COMPACT_ENTRIES_MAX: Final = _engine.COMPACT_ENTRIES_MAX
 """Elements of a compact collection, whatever is configured: it is written anew with every change."""
 COMPACT_BYTES_MAX: Final = 65_522
 """Bytes of its fields, values and members: as many as an element of a large one may have."""
@@ -1191,7 +1193,7 @@ BORROW_FREE_PAUSE_S: Final = 1.0
 LEASE_REMOTE_MS: Final = 900
 """A lease whose holder has no line to the worker ends so long after its last renewal."""
 LEASE_RENEW_MS: Final = 250
-LEASE_MS_MAX: Final = 600_000
+LEASE_MS_MAX: Final = _engine.MAX_LEASE_MS
 """The longest hold and the longest wait that a server accepts."""
 REFRESH_THREADS_MAX: Final = 4
 REFRESHES_MAX: Final = 1_000

@@ -24,7 +24,7 @@ RUST = sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs"))
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 
 LAYERS = (
-    {"errors", "limits", "_checkout", "_engine", "text_files"},
+    {"errors", "limits", "_checkout", "_engine", "text_files", "compat"},
     {"protocol"},
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
@@ -36,8 +36,6 @@ LAYERS = (
 """A module imports from its own part of the package and from lower layers."""
 CONFIG = {"option_values"}
 """It belongs to `config`, but lies beside it: processes that only parse a size must not build all option models."""
-COMPAT = {("compat", "__init__"): ("protocol",), ("compat", "previous"): ("protocol", "previous"), ("compat", "clients"): ("server", "worker", "clients")}
-"""Where these modules stand among the layers."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
 ENTRIES = {"__init__", "__main__", "child", "successor", "prefork", "layouts"}
 """Modules beside the folders of the server: users and other releases start it by them."""
@@ -118,7 +116,7 @@ def imported(path: Path) -> set[tuple[str, ...]]:
             else:
                 continue
             found |= {(*module, alias.name) for alias in node.names}
-    return {COMPAT.get(module[:2], module) for module in found}
+    return found
 
 
 def part_of(module: str) -> str:
@@ -139,8 +137,7 @@ def layer(part: str) -> int:
 def test_imports_go_one_way():
     """Of the server only the gateway, and the router as its primary's client, use the client."""
     for path in set(SOURCES) - {ROOT / "shmcache/__init__.py"}:
-        parts = tuple(module_parts(path))
-        own = part_of(COMPAT.get(parts, parts)[0])
+        own = part_of(module_parts(path)[0])
         used = {part_of(module[0]) for module in imported(path)} - {own}
         assert not [part for part in used if layer(part) > layer(own)], f"{name(path)}: from above"
         assert own in ("server", "cli") or not [part for part in used if layer(part) == 2 == layer(own)], f"{name(path)}: from beside"

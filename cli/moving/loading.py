@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shmcache._engine import MAX_KEY_BYTES, MAX_VALUE_BYTES, read_dump
-from shmcache.errors import ResponseError, ShmcacheError, Unavailable
+from shmcache.errors import BAD_PAYLOAD, LIBRARY_EXISTS, ResponseError, ShmcacheError, Unavailable
 from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_BATCH_COMMANDS, IMPORT_NAMED_KEYS_MAX
 
 from .arrival import Arrivals, TargetState
@@ -222,7 +222,7 @@ class Loader:
             raise ImportInterrupted(f"{where}: {result}")
         if result.code == "LIMIT":
             return f"{record.type} over the limits"
-        if record.type == LIBRARY or "Bad data format" in str(result):
+        if record.type == LIBRARY or result.reason == BAD_PAYLOAD:
             return f"{record.type} that was rejected ({result})"
         raise ImportFailed(f"{where}: {result}")
 
@@ -269,4 +269,4 @@ class Loader:
 
 def _is_taken(error: ResponseError) -> bool:
     """Whether the key or library exists. A function name that another library uses is a failure."""
-    return error.code == "BUSYKEY" or ("Library" in str(error) and "already exists" in str(error))
+    return error.code == "BUSYKEY" or error.reason == LIBRARY_EXISTS

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgpack
 
-from shmcache.errors import ResponseError
+from shmcache.errors import NO_KEY, ResponseError
 from shmcache.limits import VERIFY_PAGE_BYTES, VERIFY_PAGE_ELEMENTS_MAX
 
 Command = tuple[Any, ...]
@@ -52,7 +52,7 @@ def differing(collections: Iterable[Collection], here: Execute, there: Execute) 
 def _comparable(command: Command, reply: Any) -> Any:
     """A reply without the parts that may differ between equal instances."""
     if isinstance(reply, ResponseError) and (
-        reply.code in ("WRONGTYPE", "NOGROUP") or "no such key" in str(reply)
+        reply.code in ("WRONGTYPE", "NOGROUP") or reply.reason == NO_KEY
     ):
         # The key has changed since it was listed.
         return reply.code

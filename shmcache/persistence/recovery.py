@@ -49,8 +49,6 @@ from .snapshots import (
 
 _T = TypeVar("_T")
 _STAMP_AT: Final = 16
-_FLAGS_AT: Final = 31
-_MORE: Final = 1
 """Of a record: where its stamp and its flags stand; more of its group follow (shmcache/engine/shm/src/log/record.rs)."""
 
 
@@ -390,9 +388,9 @@ def _before(records: bytes, until_ms: int) -> bytes:
     late = False
     while at < len(records):
         late |= int.from_bytes(records[at + _STAMP_AT : at + _STAMP_AT + 8], "little") >> 16 > until_ms
-        has_more = records[at + _FLAGS_AT] & _MORE
+        has_more = records[at + _engine.FLAGS_AT] & _engine.FLAG_MORE
         size = int.from_bytes(records[at : at + 4], "little")
-        if size <= _FLAGS_AT:
+        if size <= _engine.FLAGS_AT:
             raise ValueError("a record is truncated")
         at += size
         if not has_more:

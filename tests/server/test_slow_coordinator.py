@@ -13,9 +13,9 @@ import pytest
 import shmcache
 import shmcache.server.worker  # Before `clients`, which is part of its import cycle.
 from shmcache import _engine
-from shmcache.compat import clients
 from shmcache.protocol.wire import codec
 from shmcache.server.common import shard_regions
+from shmcache.server.worker import client_transactions as clients
 from shmcache.server.worker import prepared_parts
 from tests.support.instance import remove_objects, running_instance, wait_until
 from tests.support.signals import suspend

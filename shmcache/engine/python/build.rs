@@ -44,10 +44,12 @@ fn notices(target: &str) -> String {
         .skip(1)
     {
         let directory = Path::new(rest.split_once("/Cargo.toml\"").unwrap().0);
-        for file in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let name = file.file_name().to_string_lossy().to_uppercase();
+        let listings = [directory.to_owned(), directory.join("LICENSES")].map(fs::read_dir);
+        for file in listings.into_iter().flatten().flatten().flatten() {
+            let inner = file.path().strip_prefix(directory).unwrap().to_owned();
+            let name = inner.to_string_lossy().to_uppercase();
             if ["LICEN", "COPY", "NOTICE"].iter().any(|word| name.contains(word)) && file.path().is_file() {
-                let source = Path::new(directory.file_name().unwrap()).join(file.file_name());
+                let source = Path::new(directory.file_name().unwrap()).join(inner);
                 let text = String::from_utf8_lossy(&fs::read(file.path()).unwrap()).into_owned();
                 sources_by_text
                     .entry(text)

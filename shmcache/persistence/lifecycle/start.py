@@ -16,7 +16,7 @@ from ..recovery import Restore, followed_from, time_text
 from ..segments import Scan
 from .facts import Facts, Memory
 
-_USE_COLD: Final = ": start with --cold"
+_USE_COLD: Final = "start with --cold to begin empty"
 _HALF_LOADED: Final = "an earlier start was interrupted while it loaded from disk"
 
 
@@ -125,7 +125,7 @@ def decide(options: Options, facts: Facts) -> Refusal | Fetch | ReadFiles | Star
     else:
         is_warm, warning = False, ""
         if trouble:
-            reason = str(trouble).partition(_USE_COLD)[0]
+            reason = trouble.finding or trouble
             warning = f"the data in /dev/shm cannot be used; loading from disk instead: {reason}"
         elif memory.shards and not _lacks_shards(memory):
             is_warm, warning = _memory_wins(options, facts)
@@ -150,11 +150,9 @@ def _trouble(options: Options, memory: Memory) -> ShmcacheError | None:
     if options.data_dir and _lacks_shards(memory):
         kept = f"only shard(s) {', '.join(map(str, sorted(memory.shards)))} of {memory.shard_counts[0]}"
         # A start that ended between two shards leaves some without keys, and there is nothing to protect.
-        return (
-            ConfigError(f"{kept} are left in /dev/shm{_USE_COLD} to begin empty") if memory.has_keys else None
-        )
+        return ConfigError(f"{kept} are left in /dev/shm").with_remedy(_USE_COLD) if memory.has_keys else None
     if memory.is_half_loaded and options.data_dir:
-        return ConfigError(f"{_HALF_LOADED}{_USE_COLD} to begin empty")
+        return ConfigError(_HALF_LOADED).with_remedy(_USE_COLD)
     if memory.is_half_loaded:
         return ConfigError(
             f"data_dir: {_HALF_LOADED}, so the data in /dev/shm are incomplete: specify the same --data-dir "

@@ -244,5 +244,5 @@ def mapped(
         # See `taken`.
         raise InstanceNotFound(f"{whose} is not ready")
     if found_magic != magic or found not in (layout, also):
-        raise LayoutMismatch(f"{whose} has layout version {found}, this release needs {layout}: {advice}")
+        raise LayoutMismatch(f"{whose} has layout version {found}, this release needs {layout}").with_remedy(advice)
     return region

@@ -25,20 +25,21 @@ One frame carries one or more messages of one topic:
 import struct
 from typing import Final, NamedTuple
 
+from ..._engine import HUB_WIRE
 from ...errors import BadChannel, LimitExceeded, ProtocolError
 from ...limits import CHANNEL_NAME_BYTES_MAX
 
-CHANNEL: Final = b"c"
-PATTERN: Final = b"p"
-SHARD: Final = b"s"
-PROBE: Final = b"?"
+CHANNEL: Final = bytes([HUB_WIRE["CHANNEL"]])
+PATTERN: Final = bytes([HUB_WIRE["PATTERN"]])
+SHARD: Final = bytes([HUB_WIRE["SHARD"]])
+PROBE: Final = bytes([HUB_WIRE["PROBE"]])
 END: Final = b"\0"
 """Ends every topic. No name contains it, so that no topic is the beginning of another."""
-VERSION: Final = 1
+VERSION: Final = HUB_WIRE["VERSION"]
 LINK: Final = bytes([VERSION])
 """A hub subscribes to a topic with this at its end, so that it does not count as a client. The same frames match."""
-REFUSED: Final = 1
-FOREIGN: Final = 2
+REFUSED: Final = HUB_WIRE["REFUSED"]
+FOREIGN: Final = HUB_WIRE["FOREIGN"]
 NONCE_BYTES: Final = 8
 
 EVENTS_CHANNEL: Final = b"__shmcache__:events"
@@ -49,7 +50,7 @@ LOCAL_PREFIXES: Final = (RESERVED_PREFIX, b"__keyspace@", b"__keyevent@", INVALI
 """Channels about one instance: never carried to another."""
 
 HEADER: Final = struct.Struct("<BBBBHHIIQQQQQQ")
-HEADER_BYTES: Final = 64
+HEADER_BYTES: Final = HUB_WIRE["HEADER_BYTES"]
 assert HEADER.size == HEADER_BYTES
 
 

@@ -13,31 +13,32 @@ import struct
 import time
 from typing import Final, NamedTuple
 
+from ..._engine import FRAME_HEADER
 from ...errors import ProtocolError
 from ...limits import HEADER_BYTES
 
-VERSION: Final = 2
-SLOT_MAX: Final = 16383
+VERSION: Final = FRAME_HEADER["VERSION"]
+SLOT_MAX: Final = FRAME_HEADER["SLOT_MAX"]
 
-TRANSACTION: Final = 1
+TRANSACTION: Final = FRAME_HEADER["TRANSACTION"]
 """Request: the batch is one atomic group."""
-READ_ONLY: Final = 2
+READ_ONLY: Final = FRAME_HEADER["READ_ONLY"]
 """Request: the batch has no writing command; others are refused."""
-CONTROL: Final = 4
+CONTROL: Final = FRAME_HEADER["CONTROL"]
 """Request: the payload is one control call."""
-ERROR: Final = 8
+ERROR: Final = FRAME_HEADER["ERROR"]
 """Reply: the whole message was refused; the payload is one error."""
 CAUGHT_UP: Final = 8
 """Request of a session: the client has all earlier replies."""
-OPTIONS: Final = 16
+OPTIONS: Final = FRAME_HEADER["OPTIONS"]
 """Request: a msgpack map of options stands before the batch."""
-HOST_CLOCK: Final = 32
+HOST_CLOCK: Final = FRAME_HEADER["HOST_CLOCK"]
 """Request: the deadline is a moment of the receiver's monotonic clock, not the time that is left."""
-FORWARDED: Final = 64
+FORWARDED: Final = FRAME_HEADER["FORWARDED"]
 """Reply: a replica passed the request on to its primary; what it wrote comes to the replica later."""
 MAY_BE_LATE: Final = 64
 """Request to a forwarding replica: during a sync, reply without waiting for the write to arrive."""
-SCRIPTS: Final = 128
+SCRIPTS: Final = FRAME_HEADER["SCRIPTS"]
 """Request: commands of the batch are scripts (EVAL, FCALL, SCRIPT ...): the worker carries them out, not the engine."""
 FLAGS_ALL: Final = TRANSACTION | READ_ONLY | CONTROL | ERROR | OPTIONS | HOST_CLOCK | FORWARDED | SCRIPTS
 

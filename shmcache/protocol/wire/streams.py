@@ -15,15 +15,16 @@ wakes six threads. Over a plain socket it wakes two, the hub's and the subscribe
 import struct
 from typing import Final
 
+from ..._engine import HUB_WIRE
 from ...errors import ProtocolError
 from ...limits import HEADER_BYTES
 
-SUBSCRIBE: Final = ord("+")
-UNSUBSCRIBE: Final = ord("-")
-REQUEST: Final = ord("r")
+SUBSCRIBE: Final = HUB_WIRE["SUBSCRIBE"]
+UNSUBSCRIBE: Final = HUB_WIRE["UNSUBSCRIBE"]
+REQUEST: Final = HUB_WIRE["REQUEST"]
 REPLY: Final = REQUEST
-FRAME: Final = ord("m")
-PREFIX_BYTES: Final = 5
+FRAME: Final = HUB_WIRE["FRAME"]
+PREFIX_BYTES: Final = HUB_WIRE["PREFIX_BYTES"]
 _PREFIX: Final = struct.Struct("<IB")
 prefix: Final = _PREFIX.pack
 """What stands before the body of a record: the bytes of type and body, and the type."""

@@ -73,7 +73,8 @@ class Gateway:
 
             self.node = node.Node(self)
         self.route = GatewayRoute(self.instance, False) if self.node is None else self.node.route
-        self.write_options = units.WriteOptions(settings.reply_bytes, lambda: self.route.write_slots.forwarded)
+        self.write_options = units.ReplySize(settings.reply_bytes, "for_writes")
+        """A write may be forwarded to a primary, which does not know this port's limit."""
         self.hub = HubRoute(self.route)
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -354,9 +355,9 @@ class Gateway:
                 return self.port.finish(client.id, [(False, reply)] * len(fields[0]))
             self.port.answer(client.id, reply)
 
-    def _take_end(self, id_: int, complaint: str, peer: tuple[str, int] | None) -> None:
+    def _take_end(self, id_: int, complaint: str, is_unread: bool, peer: tuple[str, int] | None) -> None:
         if complaint:
-            self.unread += complaint.startswith("it does not read")
+            self.unread += is_unread
             self.log.warning(f"client closed: {complaint}", client=self.roster.sender(id_, peer)[0])
         if (client := self.roster.known.get(id_)) is not None:
             self._forget(client)

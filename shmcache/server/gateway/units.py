@@ -3,10 +3,10 @@
 The client's retry loop repeats what the workers refuse. The port turns the results into replies.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from functools import partial
 from itertools import groupby
-from typing import Any
+from typing import Any, Literal
 
 from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
@@ -43,19 +43,12 @@ Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
 their slot, with `--resp-cluster`."""
 
 
-class WriteOptions(RequestOptions):
-    """A local worker finds the reply limit in its channel. A forwarded batch has to take it along."""
+class ReplySize(RequestOptions):
+    """Tells workers how large the replies to reads, or to writes, may be."""
 
-    _forwards: Callable[[], bool]
-    _encoded: bytes
-
-    def __init__(self, reply_bytes: int, forwards: Callable[[], bool]) -> None:
+    def __init__(self, reply_bytes: int, kind: Literal["for_reads", "for_writes"]) -> None:
         super().__init__()
-        vars(self).update(_forwards=forwards, _encoded=codec.encode_options({"reply_bytes": reply_bytes}))
-
-    @property
-    def for_writes(self) -> bytes:
-        return self._encoded if self._forwards() else b""
+        vars(self)[kind] = codec.encode_options({"reply_bytes": reply_bytes})
 
 
 class _Postponed(ShmcacheError):

@@ -9,7 +9,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from ... import _engine
-from ...errors import ConfigError, InstanceExists, InstanceNotFound, LayoutMismatch, NoSpace, ShmcacheError
+from ...errors import (
+    ConfigError,
+    InstanceExists,
+    InstanceNotFound,
+    LayoutMismatch,
+    NoSpace,
+    ShmcacheError,
+)
 from ...observation.demand import Demand
 from ...option_values import format_size
 from ...protocol.shm.directory import SHARDS_MAX, Directory, _retire
@@ -171,9 +178,7 @@ def adoptable(found: list[Leftover]) -> frozenset[int]:
         # Those that are moving (startup_data/resharding.py) have no log any more.
         if item.kinds != frozenset(REGION_KINDS) and item.shard < SHARDS_MAX:
             missing = ", ".join(sorted(set(REGION_KINDS) - item.kinds))
-            raise ConfigError(
-                f"shard {item.shard} has lost its region(s) {missing}: start with --cold to begin empty"
-            )
+            raise ConfigError(f"shard {item.shard} has lost its region(s) {missing}").with_remedy("start with --cold to begin empty")
     return frozenset(item.shard for item in formatted)
 
 

@@ -7,8 +7,6 @@ from functools import partial
 from typing import Any, Final
 
 from ... import _engine
-from ...compat.clients import CALLS as TRANSACTION_CALLS
-from ...compat.clients import ClientParts, is_ending
 from ...errors import LimitExceeded, ProtocolError, Unavailable
 from ...limits import (
     PACING_POLL_MS,
@@ -33,6 +31,8 @@ from ..common.stats import worker_stats
 from .administration import Administration
 from .admission import Admission
 from .borrowing import Borrower
+from .client_transactions import CALLS as TRANSACTION_CALLS
+from .client_transactions import ClientParts, is_ending
 from .limit import Limit
 from .listener import Doors, Message
 from .owner_calls import answer_owner_call

@@ -2,12 +2,23 @@
 
 use protocol::sockets::Alarm;
 use std::os::fd::{AsRawFd, RawFd};
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Start an I/O thread. A panic aborts the process: the supervisor restarts that, but would not notice a dead thread.
+pub fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    let guarded = || catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| std::process::abort());
+    std::thread::Builder::new()
+        .name(name)
+        .stack_size(16 << 20)
+        .spawn(guarded)
+        .map(drop)
 }
 
 /// What the threads have for Python. The descriptor is readable while events are due.

@@ -18,7 +18,7 @@ pub enum Denial {
     Channel(Vec<u8>),
 }
 
-/// The permissions that a use of a key needs; 0: any will do.
+/// The READ and WRITE bits that a key specification's flags require. With 0, any key pattern suffices.
 pub fn needs(key_use: &str) -> u8 {
     let need = |word| match word {
         "access" => READ,
@@ -31,12 +31,12 @@ pub fn needs(key_use: &str) -> u8 {
 /// The root rules of a user, or one selector.
 #[derive(Debug)]
 struct Selector {
-    /// A bit for each `Row::number`.
+    /// The allowed commands, as a bit for each `Row::number`.
     commands: Vec<u64>,
     /// Commands that are allowed only with one of these first arguments.
     first_args: Vec<(usize, Vec<Vec<u8>>)>,
     channels: Vec<Vec<u8>>,
-    /// None allows all keys.
+    /// Key patterns with their READ and WRITE bits. None allows all keys.
     keys: Option<Vec<(Vec<u8>, u8)>>,
 }
 
@@ -99,6 +99,17 @@ impl Selector {
         })
     }
 
+    fn allows_command(&self, number: usize) -> bool {
+        self.commands[number / 64] >> (number % 64) & 1 == 1
+    }
+
+    /// Whether this key, or with None every key, may be used. One pattern must grant all that is needed, as in Redis.
+    fn allows_key(&self, key: Option<&[u8]>, needs: u8) -> bool {
+        let covers = |pattern: &[u8]| key.map_or(pattern == b"*", |key| matches(pattern, key));
+        let allows = |(pattern, has): &(Vec<u8>, u8)| has & needs == needs && covers(pattern);
+        self.keys.as_ref().is_none_or(|patterns| patterns.iter().any(allows))
+    }
+
     fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |allowed: &Vec<u8>| allowed == b"*" || if is_pattern { allowed == name } else { matches(allowed, name) };
         self.channels.iter().any(allows)
@@ -112,7 +123,7 @@ impl Selector {
                     .get(1)
                     .is_some_and(|arg| words.iter().any(|word| word.eq_ignore_ascii_case(arg)))
         };
-        if self.commands[number / 64] >> (number % 64) & 1 == 0 && !row.is_open && !self.first_args.iter().any(has_first_arg) {
+        if !self.allows_command(number) && !row.is_open && !self.first_args.iter().any(has_first_arg) {
             return Some(Refused::Command);
         }
         let name = row.name.as_str();
@@ -122,30 +133,23 @@ impl Selector {
                 .find(|channel| !self.allows_channel(channel, name == "psubscribe"))
                 .map(|name| Refused::Channel(name));
         }
-        let patterns = self.keys.as_ref()?;
-        // One pattern must grant all the access that a key needs, as in Redis.
-        let check = |key: &'a [u8], needs: u8| {
-            let is_allowed = patterns
-                .iter()
-                .any(|(pattern, has)| has & needs == needs && matches(pattern, key));
-            (!is_allowed).then_some(Refused::Key(key))
-        };
-        row.key_uses(args)
-            .find_map(|(at, key_use)| check(args[at], needs(key_use)))
-            .or_else(|| {
-                // SORT BY and GET read keys whose names depend on the data.
-                let may_read_all = || patterns.iter().any(|(pattern, has)| pattern == b"*" && has & READ != 0);
-                (row.rule.patterns(args).next().is_some() && !may_read_all()).then(|| Refused::Key(args[1]))
-            })
+        self.keys.as_ref()?;
+        let denied = row
+            .key_uses(args)
+            .find(|&(at, key_use)| !self.allows_key(Some(args[at]), needs(key_use)));
+        // SORT BY and GET read keys whose names depend on the data.
+        let reads_unknown = || (row.rule.patterns(args).next().is_some() && !self.allows_key(None, READ)).then_some(1);
+        denied
+            .map(|(at, _)| at)
+            .or_else(reads_unknown)
+            .map(|at| Refused::Key(args[at]))
     }
 }
 
-/// What one user may do.
 #[derive(Debug)]
 pub struct Rights(Vec<Selector>);
 
 impl Rights {
-    /// None if the data is malformed.
     pub fn unpack(mut data: &[u8]) -> Option<Rights> {
         list(&mut data, Selector::unpack).filter(|_| data.is_empty()).map(Rights)
     }
@@ -171,26 +175,19 @@ impl Rights {
         })
     }
 
-    /// Whether one selector allows these commands on every key. `commands`: by `Row::number`.
+    /// Whether one selector allows these commands on every key. Each command is a `Row::number`.
     pub fn reads_all(&self, commands: impl Iterator<Item = usize> + Clone) -> bool {
-        let is_any_key = |(pattern, has): &(Vec<u8>, u8)| pattern == b"*" && has & READ != 0;
-        self.0.iter().any(|selector| {
-            selector.keys.as_ref().is_none_or(|patterns| patterns.iter().any(is_any_key))
-                && commands
-                    .clone()
-                    .all(|number| selector.commands[number / 64] >> (number % 64) & 1 == 1)
-        })
-    }
-
-    /// Whether a key rule allows reading this key, which has no database prefix.
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        let allows = |(pattern, has): &(Vec<u8>, u8)| has & READ != 0 && matches(pattern, key);
         self.0
             .iter()
-            .any(|selector| selector.keys.as_ref().is_none_or(|patterns| patterns.iter().any(allows)))
+            .any(|selector| selector.allows_key(None, READ) && commands.clone().all(|number| selector.allows_command(number)))
     }
 
-    /// A subscription to a pattern needs a rule with exactly that pattern.
+    /// The key must have no database prefix.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|selector| selector.allows_key(Some(key), READ))
+    }
+
+    /// Whether the user may use this channel. A pattern subscription needs a rule with exactly that pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.0.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }

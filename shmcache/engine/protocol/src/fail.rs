@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-/// A command's error reply.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fail {
     /// First word of the reply.
@@ -18,27 +17,35 @@ pub enum Reason {
     NoFunction,
     Replica,
     Outstanding,
+    ReplyTooLarge,
+    Demoted,
+    WorkerExited,
+    NoKey,
+    BadPayload,
+    LibraryExists,
 }
 
 impl Reason {
+    /// The names on the wire, in the order of the variants.
+    const NAMES: [(Reason, &str); 10] = [
+        (Reason::LargerThanMemory, "too_large"),
+        (Reason::NoFunction, "no_function"),
+        (Reason::Replica, "replica"),
+        (Reason::Outstanding, "outstanding"),
+        (Reason::ReplyTooLarge, "reply_too_large"),
+        (Reason::Demoted, "demoted"),
+        (Reason::WorkerExited, "worker_exited"),
+        (Reason::NoKey, "no_key"),
+        (Reason::BadPayload, "bad_payload"),
+        (Reason::LibraryExists, "library_exists"),
+    ];
+
     pub fn name(self) -> &'static str {
-        match self {
-            Reason::LargerThanMemory => "too_large",
-            Reason::NoFunction => "no_function",
-            Reason::Replica => "replica",
-            Reason::Outstanding => "outstanding",
-        }
+        Reason::NAMES[self as usize].1
     }
 
     pub fn named(name: &str) -> Option<Reason> {
-        [
-            Reason::LargerThanMemory,
-            Reason::NoFunction,
-            Reason::Replica,
-            Reason::Outstanding,
-        ]
-        .into_iter()
-        .find(|reason| reason.name() == name)
+        Reason::NAMES.iter().find(|named| named.1 == name).map(|named| named.0)
     }
 }
 
@@ -106,7 +113,7 @@ impl From<Refused> for Fail {
                 "another shard that the command needs is busy or starting; not executed",
             ),
             Refused::Wider => Fail::new(WIDER, "the command needs more shards than its keys say: ask the first one"),
-            Refused::ReplyTooLarge => Fail::err(REPLY_TOO_LARGE),
+            Refused::ReplyTooLarge => Fail::err(REPLY_TOO_LARGE).because(Reason::ReplyTooLarge),
             Refused::GroupTooLarge => Fail::new(
                 "LIMIT",
                 "the transaction's writes exceed the write log's limit of 1 GB, not counting large values",
@@ -117,29 +124,27 @@ impl From<Refused> for Fail {
 
 pub const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB or the Redis port's --resp-output: request less at a time";
 
-/// Code of an answer that a reader does not have: the owner does. No client sees it.
+/// With this code, a read from shared memory says that only the worker can answer. No client sees it.
 pub const ASK_OWNER: &str = "ASKOWNER";
 
-/// Why a write cannot be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     /// The memory limit is reached and the policy allows no eviction, or nothing is left to evict.
     OutOfMemory,
-    /// Also an empty shard would have no room for it.
+    /// Even an empty shard would have no room for the value.
     LargerThanMemory,
-    /// The system has no memory for the region (/dev/shm or the cgroup is full).
+    /// /dev/shm or the cgroup is full.
     NoSpace,
     KeyTooLong,
-    /// Of a stream's group or consumer.
+    /// The name of a stream's group or consumer is too long.
     NameTooLong,
     ValueTooLong,
     /// A transaction's records would take more than the log has room for (`log/annex.rs`).
     GroupTooLarge,
-    /// Another shard that the command needs cannot be held now. Nothing was done.
+    /// Another shard that the command needs cannot be locked now. Nothing was executed.
     Unavailable,
-    /// The command needs a shard before one that it holds: shards are taken in ascending order. Nothing was done.
+    /// The command needs a shard below one that it has locked, but locks are taken in ascending order. Nothing was executed.
     Wider,
-    /// See `reply::ReplyRoom`.
     ReplyTooLarge,
 }
 
@@ -157,7 +162,7 @@ impl Refused {
         Refused::ReplyTooLarge,
     ];
 
-    /// As one worker tells another.
+    /// The number with which one worker reports this refusal to another.
     pub fn number(self) -> u8 {
         self as u8
     }
@@ -167,7 +172,7 @@ impl Refused {
     }
 }
 
-/// Code of the answer to who has to ask the first shard instead.
+/// This error code tells the sender to repeat the command at the first shard, which can lock all others.
 pub const WIDER: &str = "WIDER";
 
 /// The error code for a slot that the node does not serve.

@@ -19,6 +19,7 @@ pub const FRAME: u8 = b'm';
 pub const NAME_BYTES_MAX: usize = 4_096;
 /// The longest channel name that a message's header can describe. Only keyspace channels exceed `NAME_BYTES_MAX`.
 pub const CARRIED_NAME_BYTES_MAX: usize = u16::MAX as usize;
+pub const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 /// Larger than any accepted message, so that an oversized one gets an error reply.
 pub const RECORD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
@@ -34,7 +35,7 @@ pub const DROPPED: u8 = 4;
 /// Subscribing to this declares that the connection carries many clients. Older hubs ignore it as a probe without a topic.
 pub const MULTIPLEXED: &[u8] = b"?multiple\0";
 
-const VERSION: u8 = 1;
+pub const VERSION: u8 = 1;
 pub const HEADER_BYTES: usize = 64;
 const READ_BYTES: usize = 64 << 10;
 /// Capacity that an empty buffer keeps.

@@ -1,8 +1,8 @@
 //! Replies are written into a sink as they arise: msgpack for the wire, Python objects in the bindings.
 
 use crate::decode::MAX_REPLY_BYTES;
-use crate::results::{error_code, Results, Value};
-use crate::{Fail, Reason, Refused, REPLY_TOO_LARGE};
+use crate::results::{Results, Value};
+use crate::{Fail, Reason, Refused};
 use rmp::encode as mp;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -93,7 +93,7 @@ impl ReplyRoom {
     /// Whether an encoded result says that there was no room.
     #[inline]
     pub fn has_refused(result: &[u8]) -> bool {
-        error_code(result) == Some("ERR") && result.ends_with(REPLY_TOO_LARGE.as_bytes())
+        Results(result).reason() == Some(Reason::ReplyTooLarge)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads the msgpack results that workers and the hub write (`reply.rs`).
 
+mod compat;
+
 use crate::reply::{ERROR_EXTENSION, REASON_FIELD};
 use crate::{Fail, Reason};
 use rmp::Marker;
@@ -69,7 +71,8 @@ impl<'a> Results<'a> {
                     .0
                     .strip_prefix(REASON_FIELD)
                     .and_then(|name| rmp::decode::read_str_from_slice(name).ok());
-                Ok(Value::Error(code, message, name.and_then(|(name, _)| Reason::named(name))))
+                let reason = name.map_or_else(|| compat::reason_in(message), |(name, _)| Reason::named(name));
+                Ok(Value::Error(code, message, reason))
             }
             _ => Err(Malformed),
         }
@@ -150,6 +153,16 @@ impl<'a> Results<'a> {
             },
             _ => None,
         }
+    }
+
+    /// The reason, if the next result is an error that has one.
+    #[inline]
+    pub fn reason(mut self) -> Option<Reason> {
+        self.error()?;
+        let Ok(Value::Error(.., reason)) = self.value() else {
+            return None;
+        };
+        reason
     }
 
     pub fn skip(&mut self, mut values: usize) -> Result<(), Malformed> {

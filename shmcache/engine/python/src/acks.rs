@@ -93,7 +93,6 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     ];
     module.add("DISK_LAYOUT", HashMap::from(layout))?;
     module.add("NAMED_ACKS", worker::ack::NAMES.into_pyobject(module.py())?)?;
-    module.add_function(wrap_pyfunction!(needed_acks, module)?)?;
-    module.add_class::<PyAcks>()?;
-    module.add_class::<PyRinger>()
+    classes!(module, PyAcks, PyRinger)?;
+    functions!(module, needed_acks)
 }

@@ -128,8 +128,6 @@ impl PySegmentCursor {
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("BLOCK_MAGIC", PyBytes::new(module.py(), block::MAGIC))?;
     module.add("BLOCK_HEAD_BYTES", block::HEAD_BYTES)?;
-    module.add_class::<PySegmentCursor>()?;
-    module.add_function(wrap_pyfunction!(parse_block_head, module)?)?;
-    module.add_function(wrap_pyfunction!(pack_block_head, module)?)?;
-    module.add_function(wrap_pyfunction!(crc32, module)?)
+    classes!(module, PySegmentCursor)?;
+    functions!(module, parse_block_head, pack_block_head, crc32)
 }

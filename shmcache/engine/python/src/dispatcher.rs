@@ -646,6 +646,5 @@ impl PyDispatcher {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyLinePool>()?;
-    module.add_class::<PyDispatcher>()
+    classes!(module, PyLinePool, PyDispatcher)
 }

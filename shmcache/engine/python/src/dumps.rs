@@ -306,9 +306,6 @@ fn read_libraries<'py>(py: Python<'py>, payload: &[u8], max_bytes: usize) -> PyR
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyDumpFile>()?;
-    module.add_function(wrap_pyfunction!(read_libraries, module)?)?;
-    module.add_function(wrap_pyfunction!(split_dump, module)?)?;
-    module.add_function(wrap_pyfunction!(read_dump, module)?)?;
-    module.add_function(wrap_pyfunction!(make_dump, module)?)
+    classes!(module, PyDumpFile)?;
+    functions!(module, read_libraries, split_dump, read_dump, make_dump)
 }

@@ -119,7 +119,6 @@ fn has_error(reply: &[u8]) -> bool {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyBatches>()?;
-    module.add_class::<PyCommandStream>()?;
-    module.add_function(wrap_pyfunction!(has_error, module)?)
+    classes!(module, PyBatches, PyCommandStream)?;
+    functions!(module, has_error)
 }

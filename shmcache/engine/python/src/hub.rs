@@ -178,7 +178,11 @@ impl PyHubCore {
     fn read_key_events(&mut self, tailer: &mut PyLogTailer, letters: &str, mut stamp: u64, out: &Bound<PyList>) -> PyResult<u64> {
         let (mut events, mut found) = (KeyEvents::new(letters), Vec::new());
         let read = tailer.read_to_head(|record| {
-            let record = if let Body::Notice(write) = record.body() { write } else { record };
+            let record = if let Body::Notice(write) = record.body() {
+                write
+            } else {
+                record
+            };
             let mut messages = Vec::new();
             stamp = stamp.max(record.stamp);
             events.each_message(&record, |channel, payload| {

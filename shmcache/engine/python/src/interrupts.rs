@@ -75,5 +75,5 @@ fn has_handler_arguments(frame: &Bound<PyAny>, code: &Bound<PyAny>) -> PyResult<
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(is_interrupt, module)?)
+    functions!(module, is_interrupt)
 }

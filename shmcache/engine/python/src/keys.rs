@@ -136,18 +136,21 @@ fn split_database(key: &[u8]) -> (usize, &[u8]) {
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     let pushes = table::COMMANDS.iter().filter(|spec| may_push(spec));
     module.add("PUSHES", PyFrozenSet::new(module.py(), pushes.map(|spec| spec.name))?)?;
-    module.add_function(wrap_pyfunction!(first_wave, module)?)?;
+    functions!(module, first_wave)?;
     module.add("KEY_READ", acl::READ)?;
     module.add("KEY_WRITE", acl::WRITE)?;
     module.add("ANY_OTHER_DATABASE", databases::ANY_OTHER)?;
     module.add("DATABASES_SECTION", worker::commands::server::DATABASES_SECTION)?;
     module.add("EXACT_KEYSPACE", worker::commands::server::EXACT_KEYSPACE)?;
-    module.add_function(wrap_pyfunction!(key_positions, module)?)?;
-    module.add_function(wrap_pyfunction!(pattern_positions, module)?)?;
-    module.add_function(wrap_pyfunction!(option_position, module)?)?;
-    module.add_function(wrap_pyfunction!(key_uses, module)?)?;
-    module.add_function(wrap_pyfunction!(are_repeatable, module)?)?;
-    module.add_function(wrap_pyfunction!(with_prefix, module)?)?;
-    module.add_function(wrap_pyfunction!(without_prefixes, module)?)?;
-    module.add_function(wrap_pyfunction!(split_database, module)?)
+    functions!(
+        module,
+        key_positions,
+        pattern_positions,
+        option_position,
+        key_uses,
+        are_repeatable,
+        with_prefix,
+        without_prefixes,
+        split_database
+    )
 }

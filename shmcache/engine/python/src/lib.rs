@@ -1,5 +1,24 @@
 //! The border to Python: the only place where PyO3 appears. `_engine.pyi` is its documentation.
 
+/// Gives Python these constants of a Rust module, under their own names.
+macro_rules! export {
+    ($to:ident.$add:ident, $from:ident: $($name:ident)+) => {
+        $($to.$add(stringify!($name), $from::$name)?;)+
+    };
+}
+
+macro_rules! functions {
+    ($module:ident, $($name:path),+) => {
+        Ok(())$(.and_then(|()| $module.add_function(wrap_pyfunction!($name, $module)?)))+
+    };
+}
+
+macro_rules! classes {
+    ($module:ident, $($name:ty),+) => {
+        Ok(())$(.and_then(|()| $module.add_class::<$name>()))+
+    };
+}
+
 mod acks;
 mod acl;
 mod blocks;
@@ -33,17 +52,18 @@ mod values;
 
 use convert::bytes_of;
 use errors::EngineError;
-use protocol::decode::{MAX_BATCH_COMMANDS, MAX_TRANSACTION_COMMANDS};
+use protocol::{decode, hub_wire, lines::header};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyTuple};
 use shm::failpoint::{arm, FAIL_POINTS};
-use shm::layout::policy::Policy;
-use shm::log::frame::MAX_FRAME_BYTES;
+use shm::layout::{line, policy::Policy};
+use shm::log::record;
 use shm::parts::PREFIX;
 use shm::slots::slot_of;
 use shm::{databases, layout};
-use worker::commands::batch::{FLAG_READ_ONLY, FLAG_TRANSACTION};
-use worker::owner::budget::limit;
+use worker::commands::{batch, leases};
+use worker::owner::budget::{limit, pool};
+use worker::owner::collections::large;
 
 #[pyfunction]
 fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
@@ -118,23 +138,24 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     }
     module.add("DEBUG_BUILD", is_debug_build)?;
     module.add("HAS_ASSERTIONS", cfg!(debug_assertions))?;
-    module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
-    module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
-    module.add("LOG_VERSION", layout::LOG_VERSION)?;
-    module.add("LONG_NAMES_LOG_VERSION", layout::LONG_NAMES_LOG_VERSION)?;
-    module.add("RECORDS_VERSION", layout::RECORDS_VERSION)?;
+    export!(module.add, layout: LAYOUT_VERSION SHORT_LAYOUT_VERSION LOG_VERSION LONG_NAMES_LOG_VERSION RECORDS_VERSION);
+    export!(module.add, layout: SLOT_COUNT MAX_KEY_BYTES MAX_VALUE_BYTES MIN_MEMORY_BYTES);
+    export!(module.add, decode: MAX_BATCH_COMMANDS MAX_TRANSACTION_COMMANDS);
+    export!(module.add, batch: FLAG_TRANSACTION FLAG_READ_ONLY);
+    export!(module.add, pool: ROOM_DIVISOR);
     module.add("BOOT_CLOCK", shm::system::CLOCK_BOOTTIME)?;
-    module.add("SLOT_COUNT", layout::SLOT_COUNT)?;
-    module.add("MAX_KEY_BYTES", layout::MAX_KEY_BYTES)?;
-    module.add("MAX_VALUE_BYTES", layout::MAX_VALUE_BYTES)?;
-    module.add("MAX_BATCH_COMMANDS", MAX_BATCH_COMMANDS)?;
-    module.add("MAX_TRANSACTION_COMMANDS", MAX_TRANSACTION_COMMANDS)?;
-    module.add("MIN_MEMORY_BYTES", layout::MIN_MEMORY_BYTES)?;
     module.add("SHARE_MINIMUM_DIVISOR", limit::MINIMUM_DIVISOR)?;
-    module.add("ROOM_DIVISOR", worker::owner::budget::pool::ROOM_DIVISOR)?;
-    module.add("MAX_FRAME_BYTES", MAX_FRAME_BYTES)?;
-    module.add("FLAG_TRANSACTION", FLAG_TRANSACTION)?;
-    module.add("FLAG_READ_ONLY", FLAG_READ_ONLY)?;
+    let (frames, hub) = (PyDict::new(py), PyDict::new(py));
+    export!(frames.set_item, header: VERSION SLOT_MAX TRANSACTION READ_ONLY CONTROL ERROR OPTIONS HOST_CLOCK FORWARDED SCRIPTS);
+    export!(hub.set_item, hub_wire: SUBSCRIBE UNSUBSCRIBE REQUEST FRAME PREFIX_BYTES CHANNEL PATTERN SHARD PROBE VERSION);
+    export!(hub.set_item, hub_wire: REFUSED FOREIGN HEADER_BYTES NAME_BYTES_MAX PAYLOAD_BYTES_MAX SUBSCRIPTIONS_MAX);
+    export!(module.add, layout: PAGE_BYTES);
+    export!(module.add, line: FRAME_HEADER_BYTES);
+    export!(module.add, record: FLAGS_AT FLAG_MORE);
+    export!(module.add, leases: MAX_LEASE_MS);
+    export!(module.add, large: COMPACT_ENTRIES_MAX);
+    module.add("FRAME_HEADER", frames)?;
+    module.add("HUB_WIRE", hub)?;
     module.add("POLICIES", PyTuple::new(py, Policy::ALL.map(|(name, _)| name))?)?;
     module.add("FAIL_POINTS", PyTuple::new(py, FAIL_POINTS.iter().map(|(name, _)| *name))?)?;
     let prefixes = (0..databases::COUNT).map(|database| PyBytes::new(py, &databases::prefix(database)));
@@ -142,16 +163,9 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
     module.add("EVENTS_TAILER_NAME", shm::log::body::EVENTS_TAILER)?;
     module.add("MARK_KEY", PyBytes::new(py, &shm::log::body::MARK_KEY))?;
-    module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
+    functions!(module, arm_fail_point)?;
     module.add("BACKGROUND_WORK", PyTuple::new(py, shm::slowdown::WORK_NAMES)?)?;
-    module.add_function(wrap_pyfunction!(slow_down, module)?)?;
-    module.add_function(wrap_pyfunction!(seed_entropy, module)?)?;
-    module.add_function(wrap_pyfunction!(use_portable_backing, module)?)?;
-    module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
-    module.add_function(wrap_pyfunction!(merge_info, module)?)?;
-    module.add_function(wrap_pyfunction!(key_slot, module)?)?;
-    module.add_function(wrap_pyfunction!(key_slots, module)?)?;
-    module.add_function(wrap_pyfunction!(checksum, module)?)?;
+    functions!(module, slow_down, seed_entropy, use_portable_backing, glob_matches, merge_info, key_slot, key_slots, checksum)?;
     acks::register(module)?;
     acl::register(module)?;
     blocks::register(module)?;
@@ -167,14 +181,11 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     owning::decisions::register(module)?;
     dispatcher::register(module)?;
     dumps::register(module)?;
-    module.add_class::<embedded::PyEmbedded>()?;
-    module.add_class::<embedded_hub::PyEmbeddedHub>()?;
-    module.add_class::<embedded_hub::PyEmbeddedSub>()?;
+    classes!(module, embedded::PyEmbedded, embedded_hub::PyEmbeddedHub, embedded_hub::PyEmbeddedSub)?;
     lines::register(module)?;
     #[cfg(target_os = "linux")]
     module.add_class::<hub::PyHubCore>()?;
-    module.add_class::<reading::changes::PyWatchedKeys>()?;
-    module.add_class::<reading::summary::PySummaries>()?;
+    classes!(module, reading::changes::PyWatchedKeys, reading::summary::PySummaries)?;
     reading::near::register(module)?;
     owning::owner::register(module)?;
     #[cfg(target_os = "linux")]

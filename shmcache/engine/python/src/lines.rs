@@ -10,13 +10,14 @@ use crate::owning::suspended::PySuspended;
 use protocol::bundle;
 use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, TcpWatch, Wire};
 #[cfg(target_os = "linux")]
-use protocol::sockets::{has_events, watch, Events, ENDED};
+use protocol::sockets::{Epoll, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::IntoPyObjectExt;
 use shm::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use shm::system::HUGE_BUFFER_BYTES;
+use shm::served;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::ops::Range;
@@ -62,16 +63,6 @@ fn load_libzmq(module_path: &str) -> bool {
 
 fn push_replies<'py>(py: Python<'py>, (header, payload): (&Header, &[u8]), replies: &mut Vec<Frame<'py>>) {
     bundle::each_reply(header, payload, |header, payload| replies.push((PyBytes::new(py, header), PyBytes::new(py, payload))));
-}
-
-#[pyfunction]
-fn unbundle<'py>(header: Bound<'py, PyBytes>, payload: Bound<'py, PyBytes>) -> Vec<Frame<'py>> {
-    let mut replies = Vec::new();
-    match <&Header>::try_from(header.as_bytes()) {
-        Ok(own) if lines::header::request_id(own) & bundle::ID_BIT != 0 => push_replies(header.py(), (own, payload.as_bytes()), &mut replies),
-        _ => replies.push((header, payload)),
-    }
-    replies
 }
 
 /// The `Line` objects of this process. Each has one descriptor.
@@ -533,7 +524,7 @@ impl PyLines {
         loop {
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
-            let turn = self.lines.turn(owner, latencies, &|| has_events(bells));
+            let turn = self.lines.turn(owner, latencies, &|| Epoll(bells).has_events());
             served += turn.served;
             owner.counters.messages += u64::from(turn.served);
             let mut began = Instant::now();
@@ -557,7 +548,7 @@ impl PyLines {
                 *until = (*until).min(began + BUSY);
             }
             self.lines.end_leases(owner);
-            owner.parked.prepare_sleep(|fd| watch(bells, fd, fd as u64).is_ok());
+            owner.parked.prepare_sleep(|fd| Epoll(bells).add(&fd, fd as u64).is_ok());
             let due_in = owner.leases.due_in().into_iter().chain(owner.parked.due_in()).min();
             if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
                 *until = (*until).min(began + due_in);
@@ -575,7 +566,7 @@ impl PyLines {
             }
             if turn.is_idle && !is_over || turn.is_rung || began - self.listened >= LOOK {
                 let mut events = Events::default();
-                py.detach(|| events.wait(bells, Some(wait)));
+                py.detach(|| Epoll(bells).wait(&mut events, Some(wait)));
                 self.listened = Instant::now();
                 if !wait.is_zero() {
                     owner.work.wait(self.listened - began);
@@ -607,25 +598,14 @@ impl PyLines {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(format_line, module)?)?;
-    module.add_function(wrap_pyfunction!(load_libzmq, module)?)?;
-    module.add_function(wrap_pyfunction!(open_lines, module)?)?;
-    module.add_function(wrap_pyfunction!(unbundle, module)?)?;
-    module.add_function(wrap_pyfunction!(next_request_id, module)?)?;
+    functions!(module, format_line, load_libzmq, open_lines, next_request_id)?;
     module.add("SESSION_PREFIX", PyBytes::new(module.py(), lines::SESSION_PREFIX))?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
-    module.add("LEASE_UNTIL_AT", shm::served::LEASE_UNTIL_AT)?;
-    module.add("LEASE_EPOCH_AT", shm::served::LEASE_EPOCH_AT)?;
-    module.add("SERVED_SERIAL_AT", shm::served::SERVED_SERIAL_AT)?;
-    module.add("CUTOVER_AT", shm::served::CUTOVER_AT)?;
-    module.add("SERVED_SLOTS_AT", shm::served::SERVED_SLOTS_AT)?;
+    export!(module.add, served: LEASE_UNTIL_AT LEASE_EPOCH_AT SERVED_SERIAL_AT CUTOVER_AT SERVED_SLOTS_AT);
     module.add("LINES_ANSWER", ANSWERS)?;
     module.add("LINES_PASS", PASSES)?;
     module.add("LINES_HELD", HELD)?;
     module.add("PEERS_VERSION", worker::cross::peers::VERSION)?;
-    module.add_class::<PyLine>()?;
-    module.add_class::<PyTcpWatch>()?;
-    module.add_class::<PySocketGuard>()?;
-    module.add_class::<PyLines>()
+    classes!(module, PyLine, PyTcpWatch, PySocketGuard, PyLines)
 }

@@ -480,24 +480,21 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     let row = namedtuple.call(("LogRecord", record.to_vec()), Some(&defaults))?;
     row.setattr("__module__", "shmcache._engine")?;
     module.add("LogRecord", row)?;
-    module.add_class::<PyLogFrame>()?;
-    module.add_class::<PyLogTailer>()?;
-    module.add_class::<PyWatchedLog>()?;
-    module.add_function(wrap_pyfunction!(decode_records, module)?)?;
-    module.add_function(wrap_pyfunction!(needs_of, module)?)?;
-    module.add_function(wrap_pyfunction!(join_groups, module)?)?;
-    module.add_function(wrap_pyfunction!(noted_gaps, module)?)?;
-    module.add_function(wrap_pyfunction!(bytes_up_to_stamp, module)?)?;
-    module.add_function(wrap_pyfunction!(bytes_up_to_seq, module)?)?;
-    module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
-    module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
-    module.add_function(wrap_pyfunction!(pattern_deletions, module)?)?;
+    classes!(module, PyLogFrame, PyLogTailer, PyWatchedLog)?;
+    functions!(
+        module,
+        decode_records,
+        needs_of,
+        join_groups,
+        noted_gaps,
+        bytes_up_to_stamp,
+        bytes_up_to_seq,
+        slice_checksum,
+        dropped_slots,
+        pattern_deletions
+    )?;
     module.add("LOG_RUNNING_AT", shm::layout::log::RUNNING)?;
-    module.add_class::<PyRecordSplitter>()?;
-    module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
-    module.add_function(wrap_pyfunction!(log_subscriptions, module)?)?;
-    module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;
-    module.add_function(wrap_pyfunction!(pack_acks, module)?)?;
-    module.add_function(wrap_pyfunction!(unpack_acks, module)?)?;
+    classes!(module, PyRecordSplitter)?;
+    functions!(module, pack_frame, log_subscriptions, unpack_frame, pack_acks, unpack_acks)?;
     Ok(())
 }

@@ -10,8 +10,8 @@ use ::permits::issuer::{revoke, Issuer};
 use ::permits::view::Memory;
 use net::port::rows::ROWS;
 use net::port::{
-    tls, Accepted, Arrival, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Permits,
-    PortKind, Question, Redirects, Request, Shared, Thread, Topology, Tracking, Verdict, Welcome,
+    tls, Accepted, Arrival, Closing, Complaint, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit,
+    Permits, PortKind, Question, Redirects, Replies, Request, Shared, Thread, Topology, Tracking, Verdict, Welcome,
 };
 use protocol::lines::Line;
 use protocol::plan::SlotMap;
@@ -110,7 +110,14 @@ fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
         }
         Event::Called(database, args) => ("called", database, args).into_py_any(py),
         Event::HungUp(id) => ("hung_up", id).into_py_any(py),
-        Event::Closed(id, complaint, peer) => ("closed", id, complaint, peer.map(address)).into_py_any(py),
+        Event::Closed(id, complaint, peer) => {
+            let (text, is_unread) = match complaint {
+                Some(Complaint::Unread(output)) => (format!("it does not read its {output}"), true),
+                Some(Complaint::Other(text)) => (text.to_owned(), false),
+                None => Default::default(),
+            };
+            ("closed", id, text, is_unread, peer.map(address)).into_py_any(py)
+        }
         Event::Stale => ("stale",).into_py_any(py),
         Event::Late => ("late",).into_py_any(py),
         Event::Slow(took, ended, number, senders) => {
@@ -157,8 +164,8 @@ fn address(found: SocketAddr) -> Address {
 
 fn state_row(own: &Connection) -> StateRow {
     let (count, bytes) = own
-        .transaction
-        .as_ref()
+        .exec
+        .queued()
         .map_or((-1, 0), |queued| (queued.count as i64, queued.requests.len()));
     let topics = own.topics.each_ref().map(|names| names.iter().cloned().collect());
     let tracking = own.tracking.as_ref().map(|tracking| (tracking.is_broken, tracking.caching));
@@ -166,7 +173,7 @@ fn state_row(own: &Connection) -> StateRow {
     (
         (
             own.id,
-            own.database,
+            own.session.database,
             own.heard.elapsed().as_secs_f64(),
             own.last_command,
             sizes.0,
@@ -180,7 +187,7 @@ fn state_row(own: &Connection) -> StateRow {
             topics,
             own.is_blocked().then(|| own.awaited()),
             tracking,
-            own.library.clone(),
+            own.session.library.clone(),
         ),
     )
 }
@@ -392,8 +399,8 @@ impl PyPort {
 
     fn set_session(&self, py: Python, id: u64, resp3: bool, is_monitor: bool, needs_login: bool, rights: Option<&[u8]>) {
         self.change(py, id, |connection, _| {
-            (connection.resp3, connection.is_monitor) = (resp3, is_monitor);
-            connection.log_in(needs_login, rights);
+            (connection.session.resp3, connection.session.is_monitor) = (resp3, is_monitor);
+            connection.session.log_in(needs_login, rights);
         });
     }
 
@@ -403,11 +410,11 @@ impl PyPort {
     }
 
     fn set_reads_stale(&self, py: Python, id: u64, reads_stale: bool) {
-        self.change(py, id, |connection, _| connection.reads_stale = reads_stale);
+        self.change(py, id, |connection, _| connection.session.reads_stale = reads_stale);
     }
 
     fn set_late_writes(&self, py: Python, id: u64, has_any: bool) {
-        self.change(py, id, |connection, _| connection.has_late_writes = has_any);
+        self.change(py, id, |connection, _| connection.session.has_late_writes = has_any);
     }
 
     fn reset(&self, py: Python, id: u64) {
@@ -415,7 +422,11 @@ impl PyPort {
     }
 
     fn mute(&self, py: Python, id: u64, is_muted: Option<bool>) {
-        self.change(py, id, |connection, _| connection.mute(is_muted));
+        let wanted = is_muted.map_or(
+            Replies::SkipNext,
+            |is_muted| if is_muted { Replies::Off } else { Replies::On },
+        );
+        self.change(py, id, |connection, _| connection.set_replies(wanted));
     }
 
     fn track(&self, py: Python, id: u64, options: Option<(bool, bool, bool, bool, u64, Request)>) {
@@ -543,8 +554,6 @@ fn revoke_permits(fd: i32) -> PyResult<()> {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(revoke_permits, module)?)?;
-    module.add_class::<PyAccepted>()?;
-    module.add_class::<PyTlsContext>()?;
-    module.add_class::<PyPort>()
+    classes!(module, PyAccepted, PyTlsContext, PyPort)?;
+    functions!(module, revoke_permits)
 }

@@ -180,14 +180,17 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(retire_region, module)?)?;
-    module.add_function(wrap_pyfunction!(release_entries, module)?)?;
-    module.add_function(wrap_pyfunction!(local_lookups, module)?)?;
-    module.add_function(wrap_pyfunction!(local_clients, module)?)?;
-    module.add_function(wrap_pyfunction!(can_collapse, module)?)?;
-    module.add_function(wrap_pyfunction!(release_blocker, module)?)?;
-    module.add_function(wrap_pyfunction!(default_capacity_bytes, module)?)?;
-    module.add_function(wrap_pyfunction!(taken_bytes_max, module)?)?;
-    module.add_function(wrap_pyfunction!(give_back, module)?)?;
-    module.add_function(wrap_pyfunction!(region_info, module)?)
+    functions!(
+        module,
+        retire_region,
+        release_entries,
+        local_lookups,
+        local_clients,
+        can_collapse,
+        release_blocker,
+        default_capacity_bytes,
+        taken_bytes_max,
+        give_back,
+        region_info
+    )
 }

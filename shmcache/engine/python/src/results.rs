@@ -208,7 +208,5 @@ fn write(value: &Bound<PyAny>, typed: &Bound<PyAny>, out: &mut RespSink) -> PyRe
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(finish, module)?)?;
-    module.add_function(wrap_pyfunction!(finish_all, module)?)?;
-    module.add_function(wrap_pyfunction!(encode_reply, module)?)
+    functions!(module, finish, finish_all, encode_reply)
 }

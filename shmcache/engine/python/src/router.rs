@@ -354,6 +354,6 @@ fn plan_refusal(
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(plan_refusal, module)?)?;
-    module.add_class::<PyRouter>()
+    classes!(module, PyRouter)?;
+    functions!(module, plan_refusal)
 }

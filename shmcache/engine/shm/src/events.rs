@@ -71,7 +71,7 @@ pub const EVENTS: &[(char, &str)] = &[
     (' ', "dropped"),
     // A compact collection became a large one, or a replayed SWAPDB has moved a key. The command's own event follows.
     (' ', "enlarged"),
-    // A write has missed a key that its active-active peer may have evicted (`role/invalidating.rs`).
+    // A write has missed a key that its active-active peer may have evicted (`role/peer_deletions.rs`).
     (' ', "missed"),
 ];
 

@@ -2,12 +2,11 @@
 //!
 //! A process number alone tells little: it means another process in another pid namespace, and comes again. So who takes a place also holds a lock on
 //! its first byte, which the kernel ends with the last mapping of what was opened. Releases without such locks go by the number only.
-#![allow(unsafe_code)]
 
 use crate::memory::SharedMap;
 use crate::sync::Ordering;
 use crate::system::{self, Lock};
-use std::io;
+use rustix::process::{test_kill_process, Pid};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
@@ -86,9 +85,8 @@ fn namespace() -> u64 {
 
 /// False only if there is certainly no such process in this pid namespace.
 fn process_lives(pid: u64) -> bool {
-    let Ok(pid) = libc::pid_t::try_from(pid) else { return false };
-    // SAFETY: signal 0 is never delivered; the call only asks.
-    pid > 0 && (unsafe { libc::kill(pid, 0) } == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ESRCH))
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    pid.is_some_and(|pid| test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
 }
 
 #[cfg(all(test, target_os = "linux"))]

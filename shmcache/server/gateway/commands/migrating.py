@@ -6,26 +6,19 @@ Others may write a key meanwhile: it is deleted here only if it is still what wa
 import asyncio
 from typing import Any, Final
 
-from ....client.requests.options import RequestOptions
 from ....errors import CommandFailed, ResponseError
 from ....limits import MESSAGE_BYTES_MAX, MIGRATE_TIMEOUT_MS, MIGRATE_TRIES_MAX, RESP_INLINE_BYTES_MAX
 from ....protocol.databases import bare
-from ....protocol.wire.codec import encode_options
 from .. import units
 from ..arguments import integer, syntax, word
 from ..connection import Connection
 from ..rows import ROWS, answers
+from ..units import ReplySize
 
 _OPTIONS: Final = dict(ROWS["MIGRATE"].keys_after[1])
 """With the number of their arguments."""
-
-
-class _AnySize(RequestOptions):
-    """The client does not get the payload, so `--resp-output` does not limit it."""
-
-    @property
-    def for_reads(self) -> bytes:
-        return encode_options({"reply_bytes": MESSAGE_BYTES_MAX})
+_ANY_SIZE: Final = ReplySize(MESSAGE_BYTES_MAX, "for_reads")
+"""The client does not get the payload, so `--resp-output` does not limit it."""
 
 
 class _Target:
@@ -106,7 +99,7 @@ async def _send(client: Connection, target: _Target, key: bytes, *, copy: bool, 
     gateway = client.gateway
     for _ in range(MIGRATE_TRIES_MAX):
         stamp = await gateway.ask("KEYSTAMP", key)
-        left_ms, payload = await gateway.ask("PTTL", key), await gateway.ask("DUMP", key, options=_AnySize())
+        left_ms, payload = await gateway.ask("PTTL", key), await gateway.ask("DUMP", key, options=_ANY_SIZE)
         if payload is None or left_ms == -2:
             return
         await target.ask("RESTORE", bare(key), 0 if left_ms == -1 else max(left_ms, 1), payload, *(["REPLACE"] if replace else []))

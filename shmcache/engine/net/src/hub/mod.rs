@@ -8,7 +8,6 @@ pub mod feed;
 pub mod key_events;
 mod patterns;
 mod peers;
-mod poll;
 mod remote;
 mod replay;
 mod serving;

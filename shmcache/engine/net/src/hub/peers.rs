@@ -1,8 +1,8 @@
 //! The connections to the stream socket and their output queues.
 
-use super::poll::Poll;
 use super::{Limits, Names};
 use protocol::hub_wire::Records;
+use protocol::sockets::{Epoll, READABLE, WRITABLE};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
@@ -34,7 +34,7 @@ pub struct Peer {
 
 impl Peer {
     /// Writes as much as the socket takes.
-    pub fn write(&mut self, poll: &Poll) {
+    pub fn write(&mut self, poll: &Epoll) {
         let is_blocked = loop {
             let Some(first) = self.queue.front() else { break false };
             let mut slices: SmallVec<[IoSlice; 8]> = SmallVec::new();
@@ -66,7 +66,8 @@ impl Peer {
         };
         if is_blocked != self.is_blocked {
             self.is_blocked = is_blocked;
-            if poll.watch_writable(self.socket.as_raw_fd(), is_blocked).is_err() {
+            let events = if is_blocked { READABLE | WRITABLE } else { READABLE };
+            if poll.modify(&self.socket, self.socket.as_raw_fd() as u64, events).is_err() {
                 self.abort();
             }
         }
@@ -80,7 +81,7 @@ impl Peer {
 }
 
 pub struct Peers {
-    pub poll: Poll,
+    pub poll: Epoll,
     limits: Limits,
     by_fd: Vec<Option<Box<Peer>>>,
     pub count: usize,
@@ -91,7 +92,7 @@ pub struct Peers {
 impl Peers {
     pub fn new(limits: Limits) -> io::Result<Peers> {
         Ok(Peers {
-            poll: Poll::new()?,
+            poll: Epoll::new()?,
             limits,
             by_fd: Vec::new(),
             count: 0,
@@ -102,7 +103,7 @@ impl Peers {
     /// Closes a connection that is over the limit.
     pub fn add(&mut self, socket: UnixStream) {
         let fd = socket.as_raw_fd();
-        if self.count >= self.limits.streams || socket.set_nonblocking(true).is_err() || self.poll.add(fd).is_err() {
+        if self.count >= self.limits.streams || socket.set_nonblocking(true).is_err() || self.poll.add_level(fd).is_err() {
             return;
         }
         self.by_fd.resize_with(self.by_fd.len().max(fd as usize + 1), || None);
@@ -126,7 +127,7 @@ impl Peers {
 
     pub fn remove(&mut self, fd: RawFd) -> Option<Box<Peer>> {
         let peer = self.by_fd.get_mut(fd as usize)?.take()?;
-        self.poll.remove(fd);
+        self.poll.remove(&fd);
         self.count -= 1;
         Some(peer)
     }

@@ -47,6 +47,7 @@ pub struct Hub {
     is_accepting: bool,
     /// Readable when the Python side has input.
     outer: RawFd,
+    events: protocol::sockets::Events,
     ready: VecDeque<RawFd>,
     /// The connection whose buffer may still hold records.
     paused: Option<RawFd>,
@@ -64,6 +65,7 @@ impl Hub {
             listener: None,
             is_accepting: false,
             outer: -1,
+            events: Default::default(),
             ready: VecDeque::new(),
             paused: None,
             patience: Patience::default(),
@@ -75,14 +77,14 @@ impl Hub {
     /// `serve` returns whenever `outer` is readable.
     pub fn listen(&mut self, listener: UnixListener, outer: RawFd) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        self.channels.peers.poll.add(outer)?;
+        self.channels.peers.poll.add_level(outer)?;
         (self.listener, self.outer) = (Some(listener), outer);
         Ok(())
     }
 
     /// Serves a ROUTER and an XPUB until `close`. The sides are numbered from 0.
     pub fn add_side(&mut self, mut control: Socket, out: Socket) -> io::Result<()> {
-        self.channels.peers.poll.add(control.fd())?;
+        self.channels.peers.poll.add_level(control.fd())?;
         self.remote.fds.push(control.fd());
         self.remote.controls.add(self.remote.outs.len() as u8, control);
         self.remote.outs.push(out);
@@ -92,7 +94,7 @@ impl Hub {
     /// Starts or resumes accepting, and expires the replay buffer.
     pub fn tick(&mut self) {
         if let Some(listener) = self.listener.as_ref().filter(|_| !self.is_accepting) {
-            self.is_accepting = self.channels.peers.poll.add(listener.as_raw_fd()).is_ok();
+            self.is_accepting = self.channels.peers.poll.add_level(listener.as_raw_fd()).is_ok();
         }
         self.channels.replay.expire(now_ms(), &self.channels.limits);
     }
@@ -222,16 +224,19 @@ impl Hub {
     }
 
     fn wait(&mut self, timeout: Duration) {
-        let poll = &self.channels.peers.poll;
+        let mut wait = |timeout, ready: &mut VecDeque<RawFd>| {
+            self.channels.peers.poll.wait(&mut self.events, Some(timeout));
+            ready.extend(self.events.iter().map(|(fd, _)| fd as RawFd));
+        };
         if take(&mut self.is_busy) && !timeout.is_zero() {
             let mut spin = self.patience.begin();
             while self.ready.is_empty() && spin.lasts() {
-                poll.wait(Duration::ZERO, &mut self.ready);
+                wait(Duration::ZERO, &mut self.ready);
             }
             self.patience.end(&spin, !self.ready.is_empty());
         }
         if self.ready.is_empty() {
-            poll.wait(timeout, &mut self.ready);
+            wait(timeout, &mut self.ready);
         }
     }
 
@@ -241,7 +246,7 @@ impl Hub {
                 Ok((socket, _)) => self.channels.peers.add(socket),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => {
-                    self.channels.peers.poll.remove(listener.as_raw_fd());
+                    self.channels.peers.poll.remove(listener);
                     self.is_accepting = false;
                     return self.channels.work.push(Work::Unaccepted(error));
                 }

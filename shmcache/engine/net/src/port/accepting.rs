@@ -1,6 +1,6 @@
 //! New connections. Python learns of one only when it needs to, so a client that connects for one read costs it nothing.
 
-use super::connection::{Closing, Connection};
+use super::connection::{Closing, Connection, Standing};
 use super::{lock, tls, Context, Event, Io};
 use protocol::{sockets, Args};
 use std::net::SocketAddr;
@@ -150,8 +150,8 @@ impl Io {
         }
         let mut connection = Box::new(Connection::new(id, socket, tls.flatten()));
         let (needs_login, rights) = &welcome.logins[usize::from(kind.is_sentinel)];
-        connection.is_sentinel = kind.is_sentinel;
-        connection.log_in(*needs_login, rights.as_deref());
+        connection.session.is_sentinel = kind.is_sentinel;
+        connection.session.log_in(*needs_login, rights.as_deref());
         let is_foreign = peer.is_some_and(|peer| !peer.ip().to_canonical().is_loopback());
         let (most, is_denied) = (welcome.clients_max, welcome.is_protected && is_foreign && !kind.is_sentinel);
         let count = |clients: usize| (clients < most).then_some(clients + 1);
@@ -183,8 +183,8 @@ impl Io {
     pub fn take_arrivals(&mut self) -> Vec<Arrival> {
         let complete = |(id, arrival): (u64, Arrival)| {
             let connection = self.connections.get_mut(&id)?;
-            connection.is_known = true;
-            let (local, resp3) = (sockets::local_address(&connection.stream.socket), connection.resp3);
+            connection.standing = Standing::Known;
+            let (local, resp3) = (sockets::local_address(&connection.stream.socket), connection.session.resp3);
             Some(Arrival { local, resp3, ..arrival })
         };
         std::mem::take(&mut self.arrivals).into_iter().filter_map(complete).collect()
@@ -193,12 +193,12 @@ impl Io {
     /// A connection is being closed.
     pub(super) fn see_off(&mut self, connection: &Connection) {
         let shared = &self.cx.shared;
-        if connection.is_refused {
+        if connection.standing == Standing::Refused {
             return;
         }
         shared.clients.fetch_sub(1, Relaxed);
         let arrival = self.arrivals.remove(&connection.id);
-        if arrival.is_none() || !connection.complaint.is_empty() {
+        if arrival.is_none() || connection.complaint.is_some() {
             let peer = arrival.and_then(|arrival| arrival.peer);
             shared.tell(Event::Closed(connection.id, connection.complaint, peer));
         }
@@ -215,17 +215,22 @@ impl Io {
 impl Connection {
     /// Whether this HELLO only chooses the protocol, and nothing that Python keeps has to change.
     pub(super) fn is_plain_hello(&self, args: &Args) -> bool {
-        matches!(args, [_, b"2" | b"3"]) && !(self.is_known || self.needs_login || self.is_sentinel) && self.is_idle()
+        matches!(args, [_, b"2" | b"3"])
+            && !(self.standing == Standing::Known || self.session.needs_login || self.session.is_sentinel)
+            && self.is_idle()
     }
 
     pub(super) fn say_hello(&mut self, cx: &Context, version: &[u8]) {
-        self.resp3 = version == b"3";
-        let ([before, after], id) = (&cx.options.welcome.hellos[usize::from(self.resp3)], self.id.to_string());
+        self.session.resp3 = version == b"3";
+        let ([before, after], id) = (
+            &cx.options.welcome.hellos[usize::from(self.session.resp3)],
+            self.id.to_string(),
+        );
         self.reply(|sink| sink.out.extend([before, id.as_bytes(), after].concat()));
     }
 
     fn refuse(&mut self, error: &[u8]) {
         self.push(error);
-        (self.closing, self.is_refused) = (Closing::AfterReply, true);
+        (self.closing, self.standing) = (Closing::AfterReply, Standing::Refused);
     }
 }

@@ -1,6 +1,6 @@
-//! The path of every command: its checks, and who answers it.
+//! The checks of every command, and the choice of who answers it: the port, a shard or Python.
 
-use super::connection::{Connection, Flow};
+use super::connection::{Connection, Exec, Flow};
 use super::rows::{is_one_of, shown, Action, Row};
 use super::units::Kind;
 use super::{rows, Context, Question};
@@ -49,14 +49,14 @@ pub fn database_of(word: &[u8]) -> Result<u8, Fail> {
         .ok_or(Fail::err("DB index is out of range"))
 }
 
-/// Python merges what concerns all shards, and keeps the leases of a connection.
+/// Whether Python runs the command: it merges the results of all shards, and keeps a connection's stampede leases.
 #[inline]
 fn needs_python(spec: &Spec, args: &Args) -> bool {
     needs_connection(spec, args) || spec.flags & table::ALL_SHARDS != 0
 }
 
 impl Connection {
-    /// `checks`: Python must see the command first.
+    /// Check a command, then answer or queue it. With `checks`, Python must allow it first.
     #[inline]
     pub(super) fn begin(&mut self, cx: &mut Context, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
         let row = rows::find(args[0]);
@@ -71,11 +71,10 @@ impl Connection {
             ),
         };
         if flow != Flow::Again {
-            cx.counts.commands += u64::from(!self.is_in_exec);
-            (self.is_checked, self.skips_reply) = (false, false);
-            (self.has_asked_for_hub, self.has_asked_for_slot) = (false, false);
+            cx.counts.commands += u64::from(!self.exec.is_replaying());
+            self.end_command();
             if let Some(tracking) = &mut self.tracking {
-                let keeps = self.transaction.is_some() || row.is_some_and(|row| row.name == "CLIENT");
+                let keeps = self.exec.is_queuing() || row.is_some_and(|row| row.name == "CLIENT");
                 tracking.caching = tracking.caching.filter(|_| keeps);
             }
         }
@@ -88,9 +87,7 @@ impl Connection {
         if let Some(row) = row {
             cx.calls(row).1 += 1;
         }
-        if let Some(transaction) = &mut self.transaction {
-            transaction.is_broken = true;
-        }
+        self.exec.doom();
         if row.is_some_and(|row| row.name == "EXEC") {
             self.discard(cx);
             let code = if fail.code == "ERR" {
@@ -109,8 +106,8 @@ impl Connection {
 
     #[inline]
     pub(super) fn is_denied(&self, row: &Row, args: &Args) -> bool {
-        match &self.rights {
-            _ if self.needs_login => !row.has("no_auth"),
+        match self.session.rights() {
+            _ if self.session.needs_login => !row.has("no_auth"),
             Some(rights) => rights.denial(args).is_some(),
             None => false,
         }
@@ -118,32 +115,32 @@ impl Connection {
 
     #[inline]
     fn admit(&mut self, cx: &mut Context, row: &'static Row, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
-        let is_queued = self.transaction.is_some() && !row.runs_at_once;
+        let is_queued = self.exec.is_queuing() && !row.runs_at_once;
         self.last_command = match row.subcommand(args) {
             Ok(subcommand) => subcommand.map_or(row.name, |part| part.name),
-            Err(fail) if is_queued || self.rights.is_some() || cx.options.redirects.is_some() => {
+            Err(fail) if is_queued || self.session.restriction.is_some() || cx.options.redirects.is_some() => {
                 return self.reject(cx, None, fail);
             }
             Err(_) => row.name,
         };
-        if matches!(row.action_for(args), Action::Greet) && !self.is_special() && !self.is_sentinel {
-            // No login, permission or pause concerns it.
+        if matches!(row.action_for(args), Action::Greet) && !self.is_special() && !self.session.is_sentinel {
+            // CLIENT SHM needs no login or permission, and ignores CLIENT PAUSE.
             return self.run(cx, row, args, timer);
         }
-        if self.needs_login && !checks && !self.is_checked && !row.has("no_auth") {
+        if self.session.needs_login && !checks && !self.clearance.is_checked() && !row.has("no_auth") {
             return self.reject(cx, Some(row), Fail::new("NOAUTH", "Authentication required."));
         }
-        let is_denied = !self.is_checked && self.is_denied(row, args);
+        let is_denied = !self.clearance.is_checked() && self.is_denied(row, args);
         if cx.options.redirects.is_some() && !is_denied {
-            if let Some(flow) = self.redirect(cx, row, args, self.is_checked || !checks) {
+            if let Some(flow) = self.redirect(cx, row, args, self.clearance.is_checked() || !checks) {
                 return flow;
             }
         }
         let may_be_refused = is_queued && cx.topology.as_ref().is_some_and(|topology| topology.is_read_only);
-        if !self.is_checked && (checks || may_be_refused || is_denied) {
+        if !self.clearance.is_checked() && (checks || may_be_refused || is_denied) {
             return self.ask(cx, Question::Check, row, args);
         }
-        if !self.resp3 && self.is_subscribed() && !self.is_in_exec && !row.has("always") {
+        if !self.session.resp3 && self.is_subscribed() && !self.exec.is_replaying() && !row.has("always") {
             let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             self.fail(
                 cx,
@@ -200,7 +197,7 @@ impl Connection {
             Action::Watch => return self.watch(cx, &args[1..]),
             Action::Ping if args.len() > 2 => return Err(Fail::arity("ping")),
             Action::Ping | Action::Echo => {
-                let is_message = !self.resp3 && self.is_subscribed() && row.name == "PING";
+                let is_message = !self.session.resp3 && self.is_subscribed() && row.name == "PING";
                 self.reply(|out| match args.get(1) {
                     text if is_message => {
                         out.array(2);
@@ -212,10 +209,10 @@ impl Connection {
                 });
                 return Ok(Flow::Next);
             }
-            Action::Select => self.database = database_of(args[1])?,
-            Action::Multi if self.transaction.is_some() => return Err(Fail::err("MULTI calls can not be nested")),
-            Action::Multi => self.transaction = Some(Default::default()),
-            Action::Discard if self.transaction.is_none() => return Err(Fail::err("DISCARD without MULTI")),
+            Action::Select => self.session.database = database_of(args[1])?,
+            Action::Multi if self.exec.is_queuing() => return Err(Fail::err("MULTI calls can not be nested")),
+            Action::Multi => self.exec = Exec::Queuing(Default::default()),
+            Action::Discard if !self.exec.is_queuing() => return Err(Fail::err("DISCARD without MULTI")),
             _ => self.discard(cx),
         }
         self.reply(Sink::ok);
@@ -232,9 +229,9 @@ impl Connection {
                 options[at]
             )));
         }
-        self.library[at] = value.to_vec();
-        if self.library[2].is_empty() {
-            self.library[2] = self.library[0].clone();
+        self.session.library[at] = value.to_vec();
+        if self.session.library[2].is_empty() {
+            self.session.library[2] = self.session.library[0].clone();
         }
         Ok(())
     }
@@ -243,7 +240,7 @@ impl Connection {
     fn data(&mut self, cx: &mut Context, row: &'static Row, spec: &'static Spec, args: &Args, timer: &mut Timer) -> Flow {
         if spec.flags & table::BLOCKING != 0 && super::units::may_block(spec, args) {
             // `$` must mean the same in the try and in the wait, so a stream read has no separate try.
-            self.parks_at_once |= spec.keys_after.is_some();
+            self.blocked.parks_at_once |= spec.keys_after.is_some();
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }
         // A log record may be visible before its value, so a tracked read asks the worker, which sees both.

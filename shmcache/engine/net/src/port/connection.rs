@@ -1,8 +1,10 @@
-//! One client: its state, and the loop that takes requests in and puts replies out in their order.
+//! One client's connection, and the loop that parses its requests and writes its replies in order.
 
 pub(super) mod census;
+mod state;
 
 use self::census::Share;
+pub use self::state::*;
 use super::lookahead::look_ahead;
 use super::permits::Permitted;
 use super::reading::WAIT_CREDIT;
@@ -10,149 +12,71 @@ use super::redirects::Slots;
 use super::rows::Row;
 use super::stream::{empty, Buffer, Stream};
 use super::tracking::{Notice, Tracking};
-use super::transactions::{Step, Transaction};
+use super::transactions::Transaction;
 use super::units::{read_command, Kind, Queue, State};
 use super::{rows, tls, Context, Event, Question, Request};
 use hashlink::LinkedHashSet;
 use permits::layout::Traffic;
-use protocol::acl::Rights;
 use protocol::requests::Parser;
 use protocol::resp::RespSink;
-use protocol::table::COMMANDS;
 use protocol::{Args, Fail};
-use reads::instance::is_local;
 use shm::system::HUGE_BUFFER_BYTES;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
-/// After so many commands or bytes of replies, the other connections have their turn.
+/// After this many commands, or `STEP_BYTES` of replies, the other connections have their turn.
 const STEP_COMMANDS: usize = 1024;
 const STEP_BYTES: usize = 64 << 10;
-/// More output is sent at once, while it is in the processor's cache.
+/// Larger output is not left for a batch of system calls, but sent while it is in the processor's cache.
 const BATCHED_BYTES_MAX: usize = 8 << 10;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Closing {
-    No,
-    /// Once all that has arrived is answered, but not within a request or a transaction.
-    WhenIdle,
-    /// Once the commands that were begun are answered.
-    AfterReply,
-    Now,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
-    Nothing,
-    /// So many units of a wave, at the shards or the hub.
-    Units(usize),
-    /// Shard and number of the frame.
-    Parked(u16, u64),
-    /// Python has a wave.
-    Handed,
-    /// The flag says that the reply is dropped.
-    Python(Question, bool),
-    /// So many confirmations of the hub.
-    Subscriptions(usize),
-    /// It is blocked in WAIT or WAITAOF.
-    Replicas,
-}
-
-/// What a parked command ends with, if it has not been served.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    Nil,
-    Unblocked,
-    /// Python continues it.
-    Recalled,
-}
 
 pub struct Connection {
     pub id: u64,
-    /// After CLIENT SHM. It precedes `stream`, so the permit ends before the socket is closed.
+    /// CLIENT SHM sets this field. It precedes `stream`, so the permit is dropped before the socket is closed.
     pub(super) permitted: Option<Box<Permitted>>,
     pub(super) stream: Stream,
-    /// Bytes that were read from the socket and written to it.
     pub(super) traffic: Traffic,
     pub input: Buffer,
     pub output: Buffer,
     pub(super) parser: Parser,
-    /// The keys of so many bytes of `input` have been prefetched.
+    /// The keys in this many bytes of `input` have been prefetched.
     pub(super) prefetched: usize,
     pub(super) queue: Queue,
-    pub(super) wait: Wait,
-    pub(super) verdict: Option<Verdict>,
-    /// Its last blocking command had to wait, so the next one is parked without a try.
-    pub(super) parks_at_once: bool,
-    /// What the waits of its multi-key reads have cost, less what local reads have saved (`reading.rs`).
-    pub(super) wait_debt: usize,
-    /// Messages have put it among the connections that can go on.
-    pub(super) is_due: bool,
-    /// Epoll reports when its socket has room.
-    pub(super) awaits_room: bool,
+
+    pub session: Session,
+    pub exec: Exec,
     pub closing: Closing,
+    pub(super) wait: Wait,
+    pub(super) blocked: Blocked,
+    pub(super) clearance: Clearance,
+    pub(super) standing: Standing,
+    pub(super) complaint: Option<Complaint>,
+
     /// The input has ended, or cannot be parsed any further.
     pub(super) has_ended: bool,
-    /// Its last read had at least `BULK_BYTES`.
+    /// The last read from the socket returned at least `BULK_BYTES`.
     pub(super) is_bulk: bool,
-    /// It is in `Context::deferred`.
-    pub(super) is_deferred: bool,
     /// The last turn ended before it had reached the end of the input.
     pub(super) is_behind: bool,
-    /// Why the port gave up on it.
-    pub(super) complaint: &'static str,
-    /// It was not admitted, and counts as no client.
-    pub(super) is_refused: bool,
-    /// Python has taken its `Arrival`.
-    pub(super) is_known: bool,
+    /// A Pub/Sub message has put the connection into `Context::due`.
+    pub(super) is_due: bool,
+    /// The next read waits in `Context::deferred`.
+    pub(super) is_deferred: bool,
+
+    /// The cost of this client's multi-key reads from shared memory that had to wait. If it is high, workers answer them
+    /// (`reading.rs`).
+    pub(super) wait_debt: usize,
     pub(super) share: Share,
-
-    pub resp3: bool,
-    pub database: u8,
-    pub needs_login: bool,
-    /// None: the user may do everything.
-    pub rights: Option<Rights>,
-    /// The same as scripts take them along.
-    pub packed_rights: Vec<u8>,
-    /// The user may run every local read on every key.
-    pub(super) reads_all: bool,
-    /// CLIENT SETINFO: the library's name, its version, and the first name that it had.
-    pub library: [Vec<u8>; 3],
-    pub is_monitor: bool,
-    /// It came by a Sentinel port, which may have no password. The hub never learns of its subscriptions.
-    pub is_sentinel: bool,
-    /// It has sent READONLY.
-    pub reads_stale: bool,
-    /// This replica may lack writes that it has forwarded for the connection (`late_writes.py`).
-    pub has_late_writes: bool,
-    /// With `--resp-cluster`: those of the command that is being begun.
+    /// With `--resp-cluster`, the hash slots of the command that is beginning.
     pub(super) slots: Slots,
-    /// CLIENT REPLY OFF and SKIP.
-    pub is_muted: bool,
-    pub skips_reply: bool,
-    /// The reply to the WAIT that it is blocked in is dropped.
-    pub(super) is_wait_silent: bool,
-    /// `Acks::syncs_begun` before its last write.
+    /// How many full syncs had begun before the client's last write. A later one may have discarded that write.
     pub(super) syncs_at_write: Option<u64>,
-    /// Python has allowed the next command.
-    pub(super) is_checked: bool,
-    pub(super) has_asked_for_hub: bool,
-    pub(super) has_asked_for_slot: bool,
-
-    pub transaction: Option<Transaction>,
-    /// Keys and their stamps; 0 for a missing key.
+    /// The watched keys and their stamps. A missing key has the stamp 0.
     pub watched: HashMap<Vec<u8>, u64>,
-    /// What is left of an EXEC that has commands for the port or Python. It comes before further input.
-    pub(super) replay: VecDeque<Step>,
-    pub(super) is_in_exec: bool,
-    pub(super) is_exec_silent: bool,
     pub tracking: Option<Box<Tracking>>,
-    /// Channels, patterns and shard channels.
     pub topics: [LinkedHashSet<Vec<u8>>; 3],
-    /// The replies to a SUBSCRIBE that the hub has not confirmed yet, and the names that it adds.
-    pub(super) subscribing: (Vec<u8>, u8, Request),
-    /// Messages and invalidations that must not overtake a reply.
+    /// Messages and invalidations wait here while they would overtake a reply.
     pub(super) late_pushes: Vec<u8>,
     pub(super) late_notices: Vec<Notice>,
     pub(super) late_notice_bytes: usize,
@@ -163,13 +87,12 @@ pub struct Connection {
     pub(super) over_soft_limit_since: Option<Instant>,
 }
 
-/// What became of a command.
 #[derive(PartialEq, Eq)]
 pub(super) enum Flow {
     Next,
-    /// Later commands wait for its reply.
+    /// Later commands wait for this one's reply.
     Last,
-    /// It has not begun: it waits for the earlier commands or for Python.
+    /// The command has not begun: it waits for earlier commands or for Python.
     Again,
 }
 
@@ -185,54 +108,36 @@ impl Connection {
                 is_readable: true,
                 has_hung_up: false,
                 is_full: false,
+                awaits_room: false,
             },
             input: Buffer::default(),
             output: Buffer::default(),
             parser: Parser::default(),
             prefetched: 0,
             queue: Queue::default(),
-            wait: Wait::Nothing,
-            verdict: None,
-            parks_at_once: false,
-            wait_debt: 0,
+            session: Session {
+                needs_login: true,
+                ..Session::default()
+            },
+            exec: Exec::None,
             closing: Closing::No,
+            wait: Wait::Nothing,
+            blocked: Blocked::default(),
+            clearance: Clearance::default(),
+            standing: Standing::New,
+            complaint: None,
             has_ended: false,
             is_bulk: false,
-            is_deferred: false,
             is_behind: false,
-            complaint: "",
-            is_refused: false,
-            is_known: false,
-            share: Share::default(),
-            resp3: false,
-            database: 0,
-            needs_login: true,
-            rights: None,
-            packed_rights: Vec::new(),
-            reads_all: false,
-            library: Default::default(),
-            is_monitor: false,
-            is_sentinel: false,
-            reads_stale: false,
-            has_late_writes: false,
-            slots: Slots::None,
-            is_muted: false,
-            skips_reply: false,
-            is_wait_silent: false,
-            syncs_at_write: None,
-            is_checked: false,
-            has_asked_for_hub: false,
-            has_asked_for_slot: false,
             is_due: false,
-            awaits_room: false,
-            transaction: None,
+            is_deferred: false,
+            wait_debt: 0,
+            share: Share::default(),
+            slots: Slots::None,
+            syncs_at_write: None,
             watched: HashMap::new(),
-            replay: VecDeque::new(),
-            is_in_exec: false,
-            is_exec_silent: false,
             tracking: None,
             topics: Default::default(),
-            subscribing: Default::default(),
             late_pushes: Vec::new(),
             late_notice_bytes: 0,
             late_notices: Vec::new(),
@@ -243,32 +148,17 @@ impl Connection {
         }
     }
 
-    /// Rights that cannot be read allow nothing but a new login.
-    pub fn log_in(&mut self, needs_login: bool, rights: Option<&[u8]>) {
-        self.rights = rights.and_then(Rights::unpack);
-        self.packed_rights = rights.unwrap_or_default().to_vec();
-        self.needs_login = needs_login || rights.is_some() && self.rights.is_none();
-        let local = COMMANDS
-            .iter()
-            .filter(|spec| is_local(spec))
-            .map(|spec| spec.command as usize);
-        self.reads_all = self.rights.as_ref().is_none_or(|rights| rights.reads_all(local));
-    }
-
-    /// Whether all commands that were begun are answered.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec
+        self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.exec.is_replaying()
     }
 
     #[inline]
     pub(super) fn is_silent(&self) -> bool {
-        self.is_muted
-            || if self.is_in_exec {
-                self.is_exec_silent
-            } else {
-                self.skips_reply
-            }
+        match self.exec {
+            Exec::Replaying { is_silent, .. } => is_silent || self.session.replies == Replies::Off,
+            _ => self.session.replies != Replies::On,
+        }
     }
 
     pub(super) fn has_tls(&self) -> bool {
@@ -280,10 +170,9 @@ impl Connection {
     }
 
     pub fn is_blocked(&self) -> bool {
-        self.is_parked() || self.wait == Wait::Replicas
+        matches!(self.wait, Wait::Parked(..) | Wait::Replicas { .. })
     }
 
-    /// The keys that its parked command waits for.
     pub fn awaited(&self) -> Request {
         match self.queue.units.len().checked_sub(1) {
             Some(unit) if self.is_parked() => self.queue.keys_of(unit),
@@ -291,7 +180,7 @@ impl Connection {
         }
     }
 
-    /// Its unanswered blocking command, with keys as they are stored. Empty if there is none.
+    /// The unanswered blocking command, whose keys have their database prefix. Empty if there is none.
     pub fn blocking_command(&self) -> Request {
         let mut units = self.queue.units.iter();
         let unit = units.rposition(|unit| unit.kind == Kind::Blocking && !matches!(unit.state, State::Done(_)));
@@ -303,7 +192,7 @@ impl Connection {
         self.queue.units.len()
     }
 
-    /// Do all that can be done without waiting. Returns whether it has left its output for the batch to send.
+    /// Do all that can be done without waiting. Returns whether the output is left for a batch of system calls (`batches.rs`).
     pub(super) fn advance(&mut self, cx: &mut Context, is_batch: bool) -> bool {
         self.read(cx);
         let mut has_more = false;
@@ -317,7 +206,7 @@ impl Connection {
                 has_more = self.begin_commands(cx);
             }
         }
-        if matches!(self.wait, Wait::Subscriptions(_)) {
+        if matches!(self.wait, Wait::Hub(_)) {
             self.subscribe_ahead(cx);
         }
         // While a pipeline goes on, its replies are collected for one write.
@@ -334,16 +223,16 @@ impl Connection {
         is_left
     }
 
-    /// Begin the commands that have arrived. Returns whether there may be more to do.
+    /// Returns whether there may be more to do.
     fn begin_commands(&mut self, cx: &mut Context) -> bool {
-        if self.is_in_exec {
+        if self.exec.is_replaying() {
             return self.go_on_with_exec(cx);
         }
         if self.input.rest().is_empty() || self.closing >= Closing::AfterReply || self.is_stalled() || cx.is_draining {
             return false;
         }
         let (mut input, mut parser) = (std::mem::take(&mut self.input), std::mem::take(&mut self.parser));
-        // After the packet has arrived: a check before that would miss a pause of this process in between.
+        // The topology is checked after the input has arrived, since this process may have been paused before that.
         let checks = cx.options.checks_all || !cx.is_current();
         let (mut at, mut has_more, full) = (0, true, self.output.data.len() + STEP_BYTES);
         let mut timer = super::commands::Timer::default();
@@ -353,7 +242,7 @@ impl Connection {
         }
         for _ in 0..STEP_COMMANDS {
             let data = &input.rest()[at..];
-            let bytes = match parser.parse(data, self.needs_login) {
+            let bytes = match parser.parse(data, self.session.needs_login) {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => {
                     (has_more, self.is_behind) = (!self.queue.units.is_empty(), false);
@@ -371,13 +260,13 @@ impl Connection {
                 break;
             }
             if is_huge && self.is_bulk {
-                // If it has to be copied, huge pages make that faster.
+                // If the request has to be copied, huge pages make that faster.
                 protocol::lines::buffers::reserve(&mut self.queue.bodies, bytes + STEP_BYTES);
             }
             let flow = match &parser.words(data)[..] {
                 [] => Flow::Next,
                 args => {
-                    // Keeping its buffer means copying the later input instead.
+                    // The request can keep the input buffer instead of being copied, but then the input after it is copied.
                     if is_huge && data.len() < 2 * bytes {
                         self.queue.offer_huge(args);
                     } else if at >= self.prefetched && bytes < data.len() {
@@ -414,7 +303,7 @@ impl Connection {
     #[inline]
     fn look_ahead(&self, cx: &mut Context, args: &Args, input: &[u8]) -> usize {
         let is_local =
-            (self.queue.units.is_empty() || self.queue.reads.is_open) && self.transaction.is_none() && !self.needs_login;
+            (self.queue.units.is_empty() || self.queue.reads.is_open) && !self.exec.is_queuing() && !self.session.needs_login;
         let Some(topology) = cx
             .topology
             .as_ref()
@@ -422,10 +311,15 @@ impl Connection {
         else {
             return 0;
         };
-        look_ahead(&topology.memory.reader, &mut cx.lookahead_parser, input, self.database)
+        look_ahead(
+            &topology.memory.reader,
+            &mut cx.lookahead_parser,
+            input,
+            self.session.database,
+        )
     }
 
-    /// Write a reply that is known now, in its place among those that are not.
+    /// Write a reply that is known now. It is sent after those of the earlier commands.
     #[inline]
     pub(super) fn reply<T>(&mut self, write: impl FnOnce(&mut RespSink) -> T) -> T {
         let (is_silent, is_behind) = (self.is_silent(), !self.queue.units.is_empty());
@@ -434,7 +328,7 @@ impl Connection {
         } else {
             &mut self.output.data
         };
-        let mut sink = RespSink::behind(std::mem::take(buffer), self.resp3);
+        let mut sink = RespSink::behind(std::mem::take(buffer), self.session.resp3);
         let start = sink.out.len();
         let result = write(&mut sink);
         *buffer = sink.out;
@@ -465,13 +359,16 @@ impl Connection {
         cx.shared.tell(Event::Asked {
             id: self.id,
             question,
-            database: self.database,
+            database: self.session.database,
             args: args.iter().map(|arg| arg.to_vec()).collect(),
-            queued: self.transaction.as_ref().map(queued),
-            is_in_exec: self.is_in_exec,
+            queued: self.exec.queued().map(queued),
+            is_in_exec: self.exec.is_replaying(),
             slot: self.slots.only(),
         });
-        self.wait = Wait::Python(question, self.is_silent());
+        self.wait = Wait::Python {
+            question,
+            is_silent: self.is_silent(),
+        };
         if question == Question::Call && row.writes {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
         }
@@ -482,18 +379,16 @@ impl Connection {
         }
     }
 
-    /// Python's answer to a question. A check without a reply allows the command; one with a reply refuses it.
+    /// Resume the connection with Python's reply to a command. After a permission check, no reply allows the command, and a reply
+    /// refuses it.
     pub fn answer(&mut self, cx: &mut Context, reply: Option<&[u8]>) {
-        let Wait::Python(question, is_silent) = self.wait else {
+        let Wait::Python { question, is_silent } = self.wait else {
             return;
         };
         self.wait = Wait::Nothing;
         self.heard = Instant::now();
         let Some(reply) = reply else {
-            self.is_checked = matches!(question, Question::Check | Question::Hub);
-            self.has_asked_for_hub = question == Question::Hub;
-            self.has_asked_for_slot |= question == Question::Slot;
-            return;
+            return self.clearance.grant(question);
         };
         // The sync of a demoted primary may begin while its WAIT is forwarded.
         let is_wait = question == Question::Call && self.last_command == "WAIT";
@@ -506,33 +401,38 @@ impl Connection {
             return;
         }
         let mut is_exec = false;
-        if self.is_in_exec {
-            self.replay.pop_front();
+        if let Exec::Replaying { steps, .. } = &mut self.exec {
+            steps.pop_front();
         } else if let Ok(Some(bytes)) = self.parser.parse(self.input.rest(), false) {
             is_exec = self.parser.words(self.input.rest())[0].eq_ignore_ascii_case(b"EXEC");
             self.input.consume(bytes);
             self.parser.reset();
         }
         cx.counts.commands += 1;
-        (self.skips_reply, self.is_checked, self.has_asked_for_slot) = (false, false, false);
-        match &mut self.transaction {
-            Some(_) if is_exec => self.discard(cx),
-            Some(transaction) => transaction.is_broken = true,
-            None => {}
+        self.end_command();
+        if is_exec && self.exec.is_queuing() {
+            self.discard(cx);
+        }
+        self.exec.doom();
+    }
+
+    #[inline]
+    pub(super) fn end_command(&mut self) {
+        self.session.replies.end_command();
+        self.clearance = Clearance::default();
+    }
+
+    /// Execute CLIENT REPLY. The reply to ON itself is sent.
+    pub fn set_replies(&mut self, wanted: Replies) {
+        self.session.replies.set(wanted);
+        if let Wait::Python { is_silent, .. } = &mut self.wait {
+            *is_silent &= self.session.replies == Replies::Off;
         }
     }
 
-    /// CLIENT REPLY OFF, ON (whose own reply is sent), or SKIP for None.
-    pub fn mute(&mut self, is_muted: Option<bool>) {
-        (self.is_muted, self.skips_reply) = (is_muted.unwrap_or(self.is_muted), is_muted.is_none());
-        if let Wait::Python(_, is_silent) = &mut self.wait {
-            *is_silent &= self.is_muted;
-        }
-    }
-
-    /// Send what is no reply to a command.
+    /// Send a Pub/Sub or MONITOR message.
     pub fn push(&mut self, data: &[u8]) {
-        let is_late = self.is_in_exec || matches!(self.wait, Wait::Subscriptions(_));
+        let is_late = self.exec.is_replaying() || matches!(self.wait, Wait::Hub(_));
         (if is_late {
             &mut self.late_pushes
         } else {
@@ -542,22 +442,22 @@ impl Connection {
     }
 
     fn release_late(&mut self, cx: &mut Context) {
-        if !self.is_in_exec {
+        if !self.exec.is_replaying() {
             self.output.data.extend_from_slice(&std::mem::take(&mut self.late_pushes));
             self.release_notices(cx);
         }
     }
 
-    /// RESET, as far as the port keeps the state; also at the end.
+    /// For RESET, and when the connection ends.
     pub fn reset(&mut self, cx: &mut Context) {
         self.discard(cx);
         self.unsubscribe_all(cx);
         self.track(cx, None);
-        self.mute(Some(false));
-        (self.database, self.is_monitor, self.reads_stale) = (0, false, false);
+        self.set_replies(Replies::On);
+        (self.session.database, self.session.is_monitor, self.session.reads_stale) = (0, false, false);
     }
 
-    pub(super) fn give_up(&mut self, complaint: &'static str) {
-        (self.closing, self.complaint) = (Closing::Now, complaint);
+    pub(super) fn give_up(&mut self, complaint: Complaint) {
+        (self.closing, self.complaint) = (Closing::Now, Some(complaint));
     }
 }

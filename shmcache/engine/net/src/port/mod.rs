@@ -30,7 +30,7 @@ mod waves;
 
 pub use self::permits::Permits;
 pub use accepting::{Accepted, Arrival, PortKind, Welcome};
-pub use connection::{census::totals, Closing, Connection, Verdict};
+pub use connection::{census::totals, Closing, Complaint, Connection, Replies, Verdict};
 pub use redirects::Redirects;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
@@ -128,8 +128,8 @@ pub enum Event {
     Called(u8, Request),
     /// The client sends nothing more, but is still owed replies.
     HungUp(u64),
-    /// With a reason, if the port gave up on the client, and then its address if Python does not know it.
-    Closed(u64, &'static str, Option<SocketAddr>),
+    /// A connection has ended. With a complaint comes the client's address, if Python does not know it.
+    Closed(u64, Option<Complaint>, Option<SocketAddr>),
     /// The topology has changed, or a worker is gone.
     Stale,
     /// A frame has been waiting for a while, perhaps for a script.

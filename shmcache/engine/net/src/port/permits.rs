@@ -1,6 +1,6 @@
 //! The port's side of local reads by Redis clients: the handshake, each connection's permit, and the view (docs/internals/library.md).
 
-use super::connection::{Closing, Connection, Flow};
+use super::connection::{Closing, Connection, Flow, Replies};
 use super::{lock, Context, Options};
 use ::permits::issuer::{Issuer, Permit};
 use ::permits::layout::{Grant, Traffic, PERMIT_US};
@@ -65,7 +65,7 @@ impl Connection {
     pub(super) fn greet(&mut self, cx: &mut Context, args: &Args) -> Result<Flow, Fail> {
         if !self.queue.units.is_empty() {
             return Ok(Flow::Again);
-        } else if self.is_in_exec || self.is_special() {
+        } else if self.exec.is_replaying() || self.is_special() {
             return Err(Fail::err("CLIENT SHM is not allowed in this context"));
         } else if int_arg(args[2])? < OLDEST_READER_VERSION as i64 {
             return Err(Fail::err(format!(
@@ -82,12 +82,11 @@ impl Connection {
 
     /// Whether a read would do more or less than return its result, or bytes may arrive that are no reply.
     pub(super) fn is_special(&self) -> bool {
-        self.transaction.is_some()
+        self.exec.is_queuing()
             || self.tracking.is_some()
             || self.is_subscribed()
-            || self.is_monitor
-            || self.is_muted
-            || self.skips_reply
+            || self.session.is_monitor
+            || self.session.replies != Replies::On
     }
 
     /// Must precede the sending of replies, so that a client that has read its reply finds the state after it.
@@ -105,7 +104,9 @@ impl Connection {
         };
         terms.grant = match () {
             _ if !self.is_idle() || !self.input.rest().is_empty() || self.closing != Closing::No => Grant::Busy,
-            _ if self.needs_login || !self.reads_all => Grant::Denied,
+            _ if self.session.needs_login || self.session.restriction.as_ref().is_some_and(|user| !user.reads_all) => {
+                Grant::Denied
+            }
             _ if self.is_special() || self.may_need_primary(cx) => Grant::Special,
             _ => Grant::Granted,
         };
@@ -114,7 +115,8 @@ impl Connection {
             let half_timeout_us = Some(cx.options.idle_timeout.as_micros() as u64 / 2).filter(|&time| time > 0);
             terms.until_us = boot_us() + half_timeout_us.unwrap_or(PERMIT_US).min(PERMIT_US);
         }
-        (terms.traffic, terms.database, terms.resp3, terms.reads_stale) = (traffic, self.database, self.resp3, self.reads_stale);
+        (terms.traffic, terms.database, terms.resp3, terms.reads_stale) =
+            (traffic, self.session.database, self.session.resp3, self.session.reads_stale);
         own.permit.write(terms);
         self.permitted = Some(own);
     }

@@ -6,6 +6,7 @@ use super::rows::Row;
 use super::units::{Kind, State};
 use super::{rows, Context, Failure, Map, Question, Request};
 use crate::hub::feed::Event;
+use protocol::hub_wire::SUBSCRIPTIONS_MAX;
 use protocol::reply::Sink;
 use protocol::requests::Parser;
 use protocol::resp::RespSink;
@@ -16,7 +17,6 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 const KINDS: [u8; 3] = *b"cps";
-const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 /// Of the replies that wait for the hub together.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// For the names of all subscriptions of one client of a Sentinel port.
@@ -68,7 +68,7 @@ impl Connection {
 
     /// Without a hub, Python starts one or waits for it.
     fn reach_hub(&mut self, cx: &mut Context, row: &Row, args: &Args) -> Option<Flow> {
-        (!cx.feed.connect() && !self.has_asked_for_hub).then(|| self.ask(cx, Question::Hub, row, args))
+        (!cx.feed.connect() && !self.clearance.has_awaited_hub()).then(|| self.ask(cx, Question::Hub, row, args))
     }
 
     pub(super) fn publish(&mut self, cx: &mut Context, row: &Row, args: &Args, is_shard: bool) -> Flow {
@@ -103,10 +103,10 @@ impl Connection {
 
     /// The replies go out when the hub has applied the change. They are messages: CLIENT REPLY does not drop them.
     pub(super) fn subscribe(&mut self, cx: &mut Context, row: &Row, args: &Args, kind: u8, is_on: bool) -> Result<Flow, Fail> {
-        let uses_hub = !self.is_sentinel;
+        let uses_hub = !self.session.is_sentinel;
         if !self.queue.units.is_empty() {
             return Ok(Flow::Again);
-        } else if is_on && self.is_sentinel && self.topics_bytes(kind, &args[1..]) > SENTINEL_TOPICS_BYTES_MAX {
+        } else if is_on && self.session.is_sentinel && self.topics_bytes(kind, &args[1..]) > SENTINEL_TOPICS_BYTES_MAX {
             return Err(Fail::err(format!(
                 "the subscriptions of a Sentinel client can have at most {SENTINEL_TOPICS_BYTES_MAX} bytes"
             )));
@@ -125,7 +125,7 @@ impl Connection {
             .take(if args.len() == 1 { usize::MAX } else { 0 })
             .cloned()
             .collect();
-        let (mut told, mut added, mut has_left) = (RespSink::new(self.resp3, 0), Vec::new(), false);
+        let (mut told, mut added, mut has_left) = (RespSink::new(self.session.resp3, 0), Vec::new(), false);
         for topic in args[1..].iter().copied().chain(all.iter().map(Vec::as_slice)) {
             if is_on && !topics.contains(topic) {
                 topics.insert(topic.to_vec());
@@ -146,31 +146,38 @@ impl Connection {
             told.int(others as i64);
         }
         let syncs = has_left && cx.feed.fd().is_some();
-        let pending = if let Wait::Subscriptions(left) = self.wait { left } else { 0 };
         if syncs {
             cx.feed.sync(ticket);
-        } else if added.is_empty() && pending == 0 {
+        } else if added.is_empty() && self.wait == Wait::Nothing {
             self.output.data.extend_from_slice(&told.out);
             return Ok(Flow::Next);
         }
         cx.subscribers.insert(listener.into(), self.id);
-        self.wait = Wait::Subscriptions(pending + added.len() + usize::from(syncs));
-        self.subscribing.0.append(&mut told.out);
-        self.subscribing.1 = kind;
-        self.subscribing.2.append(&mut added);
+        let mut pending = match std::mem::replace(&mut self.wait, Wait::Nothing) {
+            Wait::Hub(pending) => pending,
+            _ => Box::default(),
+        };
+        pending.confirmations_left += added.len() + usize::from(syncs);
+        pending.replies.append(&mut told.out);
+        pending.kind = kind;
+        pending.added.append(&mut added);
+        self.wait = Wait::Hub(pending);
         Ok(Flow::Last)
     }
 
     /// Begin the SUBSCRIBEs and UNSUBSCRIBEs behind one that awaits the hub. Celery subscribes to each task without waiting for the
     /// reply, and would miss a result if another client's later PUBLISH overtook that.
     pub(super) fn subscribe_ahead(&mut self, cx: &mut Context) {
-        let is_plain =
-            self.subscribing.1 == b'c' && !self.is_in_exec && self.closing == Closing::No && cx.options.redirects.is_none();
-        if !is_plain || cx.options.checks_all || !cx.is_current() || !cx.feed.connect() {
+        let is_plain = !self.exec.is_replaying() && self.closing == Closing::No && cx.options.redirects.is_none();
+        let has_room = |wait: &Wait| matches!(wait, Wait::Hub(own) if own.kind == b'c' && own.replies.len() < AHEAD_BYTES_MAX);
+        if !is_plain || !has_room(&self.wait) || cx.options.checks_all || !cx.is_current() || !cx.feed.connect() {
             return;
         }
         let (mut input, mut parser, mut timer) = (std::mem::take(&mut self.input), Parser::default(), Timer::default());
-        while let (Ok(Some(bytes)), true) = (parser.parse(input.rest(), false), self.subscribing.0.len() < AHEAD_BYTES_MAX) {
+        while has_room(&self.wait) {
+            let Ok(Some(bytes)) = parser.parse(input.rest(), false) else {
+                break;
+            };
             let args = parser.words(input.rest());
             let may_begin = args.len() > 1
                 && rows::find(args[0]).is_some_and(|row| match row.name {
@@ -202,7 +209,7 @@ impl Connection {
         for channel in lost {
             self.topics[place(b's')].remove(&channel);
             cx.feed.unsubscribe(self.listener(), b's', &channel);
-            let mut told = RespSink::new(self.resp3, 0);
+            let mut told = RespSink::new(self.session.resp3, 0);
             write_push(&[b"sunsubscribe", &channel], 1, &mut told);
             told.int(self.topics[place(b's')].len() as i64);
             self.push(&told.out);
@@ -219,25 +226,21 @@ impl Connection {
     }
 
     fn confirmed(&mut self, cx: &mut Context, result: Result<(), Fail>) {
-        let Wait::Subscriptions(left) = self.wait else { return };
-        let result = result.map_err(|fail| self.hub_error(cx, fail));
-        let (listener, (told, kind, added)) = (self.listener(), &mut self.subscribing);
-        if let (Err(fail), false) = (result, added.is_empty()) {
-            for topic in added.drain(..) {
-                self.topics[place(*kind)].remove(&topic);
-                cx.unsubscribed.push((listener, *kind, topic));
+        let (listener, result) = (self.listener(), result.map_err(|fail| self.hub_error(cx, fail)));
+        let Wait::Hub(pending) = &mut self.wait else { return };
+        if let (Err(fail), false) = (result, pending.added.is_empty()) {
+            for topic in pending.added.drain(..) {
+                self.topics[place(pending.kind)].remove(&topic);
+                cx.unsubscribed.push((listener, pending.kind, topic));
             }
-            told.clear();
-            cx.counts.errors.fail(&fail, told);
+            pending.replies.clear();
+            cx.counts.errors.fail(&fail, &mut pending.replies);
         }
-        self.wait = if left > 1 {
-            Wait::Subscriptions(left - 1)
-        } else {
-            Wait::Nothing
-        };
-        if left == 1 {
-            self.output.data.extend_from_slice(&std::mem::take(&mut self.subscribing).0);
-            if !self.is_in_exec {
+        pending.confirmations_left -= 1;
+        if pending.confirmations_left == 0 {
+            self.output.data.extend_from_slice(&pending.replies);
+            self.wait = Wait::Nothing;
+            if !self.exec.is_replaying() {
                 self.output.data.extend_from_slice(&std::mem::take(&mut self.late_pushes));
             }
             cx.due.push(self.id);
@@ -265,7 +268,7 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
             };
             let at = ticket as usize & ((1 << UNIT_BITS) - 1);
             let result = match result {
-                Err(fail) if fail.code == WRONG_SET && cx.options.redirects.is_some() && !connection.is_in_exec => {
+                Err(fail) if fail.code == WRONG_SET && cx.options.redirects.is_some() && !connection.exec.is_replaying() => {
                     return connection.lose(cx, at, Failure::refused(fail.code, &fail.message));
                 }
                 result => result.map_err(|fail| connection.hub_error(cx, fail)),
@@ -307,7 +310,7 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
                 let Some(connection) = id.and_then(|id| connections.get_mut(id)) else {
                     continue;
                 };
-                let sink = &mut encoded[usize::from(connection.resp3)];
+                let sink = &mut encoded[usize::from(connection.session.resp3)];
                 match kind {
                     _ if !sink.out.is_empty() => {}
                     b'p' => write_push(&[b"pmessage", topic, channel, payload], 0, sink),
@@ -324,7 +327,7 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
         Event::Dropped { clients } => {
             for id in clients.iter().filter_map(|&client| cx.subscribers.get(&client.into())) {
                 if let Some(connection) = connections.get_mut(id) {
-                    connection.give_up("its queue at the hub has overflowed");
+                    connection.give_up(super::Complaint::Other("its queue at the hub has overflowed"));
                     cx.due.push(*id);
                 }
             }

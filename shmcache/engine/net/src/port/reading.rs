@@ -92,7 +92,7 @@ impl Connection {
     /// Whether Python has to decide between this replica and its primary for each read.
     #[inline]
     pub(super) fn may_need_primary(&self, cx: &Context) -> bool {
-        self.has_late_writes && !cx.is_direct()
+        self.session.has_late_writes && !cx.is_direct()
     }
 
     #[inline]
@@ -117,7 +117,7 @@ impl Connection {
             return self.queue_read(cx, row, spec, args);
         }
         timer.start(cx, row);
-        let database = self.database;
+        let database = self.session.database;
         if self.reply(|out| cx.read(database, spec, args, timer, out)) {
             self.wait_debt = self.wait_debt.saturating_sub(args.len());
             return Flow::Next;
@@ -149,7 +149,7 @@ impl Connection {
         self.add_command(cx, row, Some(spec), args, Kind::Command);
         let (unit, has_one_key) = (&mut self.queue.units[at], row.reads_one_key(args.len()));
         let is_compact = |args: &Args| cx.is_compact(unit.reach.shard(), args[1]);
-        let needs_worker = has_one_key && needs_order(spec) && !in_database(self.database, spec, args, is_compact);
+        let needs_worker = has_one_key && needs_order(spec) && !in_database(self.session.database, spec, args, is_compact);
         if cx.is_direct() && !needs_worker {
             unit.effect = Effect::LocalRead { has_one_key };
         }
@@ -184,7 +184,7 @@ impl Connection {
             return Flow::Again;
         };
         let reader = topology.memory.reader.shard_of(args[1]).shard;
-        let (hash, ticket, found) = in_database(self.database, spec, args, |args| {
+        let (hash, ticket, found) = in_database(self.session.database, spec, args, |args| {
             let hash = reader.hash(args[1]);
             (hash, reader.ticket(hash), reader.read_raw(args[1], describe))
         });
@@ -255,7 +255,7 @@ impl Connection {
             return false;
         };
         timer.start(cx, row);
-        let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.resp3);
+        let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.session.resp3);
         let start = sink.out.len();
         // The key already has its database's prefix.
         let mut is_answered = cx.read(0, spec, &args, timer, &mut sink);

@@ -57,7 +57,7 @@ impl Redirects {
     /// The error for a shard channel that the hub has refused, although the port had admitted it.
     pub(super) fn channel_error(&self, slot: u16, client: &Connection) -> Fail {
         match self.is_own(slot) {
-            _ if client.is_in_exec => moved_in_exec(slot),
+            _ if client.exec.is_replaying() => moved_in_exec(slot),
             true => Fail::new("TRYAGAIN", format!("Slot {slot} is being moved")),
             false => self.error(slot, client),
         }
@@ -134,7 +134,7 @@ impl Connection {
     #[inline]
     pub(super) fn redirect(&mut self, cx: &mut Context, row: &Row, args: &Args, knows_role: bool) -> Option<Flow> {
         let redirects = cx.options.redirects.as_deref()?;
-        let queued = self.transaction.as_ref().filter(|_| matches!(row.action, Action::Exec));
+        let queued = self.exec.queued().filter(|_| matches!(row.action, Action::Exec));
         let (is_exec, writes) = (queued.is_some(), queued.map_or(row.writes, |queued| queued.writes));
         self.slots = queued.map_or_else(|| Slots::of(row, args), |queued| queued.slots);
         let fail = match self.slots {
@@ -142,7 +142,7 @@ impl Connection {
             Slots::Several => Fail::new("CROSSSLOT", "Keys in request don't hash to the same slot"),
             Slots::One(slot) => {
                 let is_channel = matches!(row.action, Action::Publish { .. } | Action::Subscribe { .. });
-                let may_run = redirects.is_primary || !knows_role || is_channel || self.reads_stale && !writes;
+                let may_run = redirects.is_primary || !knows_role || is_channel || self.session.reads_stale && !writes;
                 let is_own = redirects.is_own(slot);
                 // Python's news may be that the slot has arrived.
                 let is_unsure = if is_own {
@@ -150,10 +150,10 @@ impl Connection {
                 } else {
                     !knows_role || redirects.is_held(slot)
                 };
-                if is_unsure && !self.has_asked_for_slot && !self.is_in_exec {
+                if is_unsure && !self.clearance.has_awaited_slot && !self.exec.is_replaying() {
                     return Some(self.ask(cx, Question::Slot, row, args));
                 }
-                match (is_own, self.is_in_exec) {
+                match (is_own, self.exec.is_replaying()) {
                     // The rest of a transaction that has committed runs in any role.
                     (true, is_in_exec) if may_run || is_in_exec => return None,
                     (false, true) => moved_in_exec(slot),

@@ -1,7 +1,7 @@
 //! WAIT and WAITAOF. The thread notes where the write logs end, and compares that with the acknowledgements and the disk's
 //! positions in shared memory. No worker takes part: the relay wakes the thread by a socket (docs/internals/gateway.md, "WAIT").
 
-use super::connection::{Closing, Connection, Flow, Verdict, Wait};
+use super::connection::{Closing, Connection, Flow, Replies, Verdict, Wait};
 use super::rows::Row;
 use super::{Context, Map, Question};
 use protocol::number::{int_arg, parse_int};
@@ -291,7 +291,10 @@ impl Context {
         };
         for (id, verdict) in self.waits.due(&topology.memory.reader.shards, self.now) {
             // A connection is listed twice if its time ends together with its wait.
-            if let Some(connection) = connections.get_mut(&id).filter(|own| own.wait == Wait::Replicas) {
+            if let Some(connection) = connections
+                .get_mut(&id)
+                .filter(|own| matches!(own.wait, Wait::Replicas { .. }))
+            {
                 connection.end_wait(self, verdict);
             }
         }
@@ -338,7 +341,7 @@ impl Connection {
             .map_or(&[][..], |topology| &topology.memory.reader.shards);
         let target = cx.waits.target(shards, None);
         let reached = cx.waits.reached(need, &target);
-        if need.is_met(reached) || self.is_in_exec && self.has_ended() {
+        if need.is_met(reached) || self.exec.is_replaying() && self.has_ended() {
             self.reply_reached(need, reached);
             return Ok(Flow::Next);
         }
@@ -347,7 +350,9 @@ impl Connection {
         }
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         cx.waits.add(self.id, need, target, deadline);
-        (self.wait, self.is_wait_silent) = (Wait::Replicas, self.is_silent());
+        self.wait = Wait::Replicas {
+            is_silent: self.is_silent(),
+        };
         if self.has_ended() {
             self.closing = Closing::Now;
         }
@@ -379,7 +384,10 @@ impl Connection {
         if let Some(acks) = cx.waits.acks.as_ref().filter(|_| cx.waits.is_empty()) {
             acks.cancel_ring(cx.waits.own_number);
         }
-        (self.wait, self.heard, self.skips_reply) = (Wait::Nothing, cx.now, self.is_wait_silent);
+        if self.wait == (Wait::Replicas { is_silent: true }) {
+            self.session.replies.set(Replies::SkipNext);
+        }
+        (self.wait, self.heard) = (Wait::Nothing, cx.now);
         match verdict {
             Verdict::Nil if cx.waits.lacks_aof(waiter.need) => self.fail(cx, &Fail::err(NO_AOF)),
             Verdict::Nil if cx.waits.syncs == cx.waits.syncs_begun() => self.reply_reached(waiter.need, reached),
@@ -390,7 +398,7 @@ impl Connection {
                 self.closing = self.closing.max(Closing::AfterReply);
             }
         }
-        self.skips_reply = false;
+        self.session.replies.end_command();
         cx.due.push(self.id);
     }
 }

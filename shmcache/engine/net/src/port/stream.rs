@@ -78,6 +78,8 @@ pub struct Stream {
     pub has_hung_up: bool,
     /// The last write was incomplete, and epoll has not reported room since.
     pub is_full: bool,
+    /// Epoll was asked to report when the socket has room.
+    pub awaits_room: bool,
 }
 
 impl Drop for Stream {
@@ -93,7 +95,7 @@ impl Stream {
     #[inline]
     pub fn receive(&mut self, room: &mut [u8], into: &mut Vec<u8>, is_bulk: bool) -> Option<usize> {
         if is_bulk && self.tls.is_none() {
-            let count = sockets::append(&self.socket, into, BULK_READ_BYTES).unwrap_or(Some(0));
+            let count = sockets::append(&self.socket, into, BULK_READ_BYTES, sockets::RecvFlags::DONTWAIT).unwrap_or(Some(0));
             self.is_readable = count.is_some_and(|count| count == BULK_READ_BYTES || self.has_hung_up);
             return count;
         }

@@ -32,7 +32,7 @@ pub(super) const READ_BYTES: usize = 64 << 10;
 const GATHER_TURNS: u32 = 4;
 /// While something is awaited, the thread reviews it this often.
 const TICK: Duration = Duration::from_millis(50);
-const SWEEP: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Two frames fit into the channel, so the worker executes one while the next is written.
 const FRAME_BYTES: usize = LARGE_RING_BYTES as usize / 2;
 
@@ -59,7 +59,7 @@ pub struct Io {
     /// The hub has sent something that is not handed on yet.
     hears_hub: bool,
     ticked: Instant,
-    swept: Instant,
+    timeouts_checked: Instant,
     pub is_stopping: bool,
 }
 
@@ -111,18 +111,12 @@ impl Thread {
             lines_opened: 0,
             hears_hub: false,
             ticked: now,
-            swept: now,
+            timeouts_checked: now,
             is_stopping: false,
         };
         let thread = Arc::new(Thread { io: Turns::new(io) });
         let own = thread.clone();
-        std::thread::Builder::new()
-            .name(format!("port {number}"))
-            .stack_size(16 << 20)
-            .spawn(move || {
-                // The supervisor restarts a gateway that has ended, but would not notice a dead thread.
-                catch_unwind(AssertUnwindSafe(|| own.run(&epoll))).unwrap_or_else(|_| std::process::abort());
-            })?;
+        crate::sharing::spawn(format!("port {number}"), move || own.run(&epoll))?;
         Ok(thread)
     }
 
@@ -328,7 +322,7 @@ impl Io {
             _ if !cx.deferred.is_empty() => Some(BACKLOG_TIME),
             _ if self.listeners.has_failed => Some(TICK),
             _ if awaits_hub || cx.changes.is_open() || !cx.shards.active().all(Shard::is_idle) => Some(TICK),
-            _ => (!self.connections.is_empty()).then_some(SWEEP),
+            _ => (!self.connections.is_empty()).then_some(TIMEOUT_CHECK_INTERVAL),
         }
     }
 
@@ -342,7 +336,7 @@ impl Io {
             match catch_unwind(AssertUnwindSafe(|| connection.advance(&mut self.cx, is_batch))) {
                 Ok(true) => return true,
                 Ok(false) => {}
-                Err(_) => connection.give_up("internal error"),
+                Err(_) => connection.give_up(super::Complaint::Other("internal error")),
             }
         }
         self.look_after(id);
@@ -363,7 +357,7 @@ impl Io {
             return self.see_off(&connection);
         }
         connection.recount(&mut self.cx);
-        if connection.stream.is_full && !std::mem::replace(&mut connection.awaits_room, true) {
+        if connection.stream.is_full && !std::mem::replace(&mut connection.stream.awaits_room, true) {
             self.epoll.add_writes(&connection.stream.socket, id);
         }
     }
@@ -408,7 +402,7 @@ impl Io {
         let (id_base, cx) = (self.cx.shared.id_base, &mut self.cx);
         self.ticked = cx.now;
         cx.has_paced_log = cx.waits.logs.iter().any(shm::log::pacing::is_paced);
-        let sweeps = cx.now - self.swept >= SWEEP;
+        let checks_timeouts = cx.now - self.timeouts_checked >= TIMEOUT_CHECK_INTERVAL;
         if cx
             .shards
             .active()
@@ -424,7 +418,7 @@ impl Io {
             cx.shared.tell(Event::Stale);
         }
         if cx.changes.is_open() {
-            cx.changes.review(sweeps);
+            cx.changes.review(checks_timeouts);
         }
         if cx.feed.has_subscriptions() {
             cx.feed.connect();
@@ -432,14 +426,14 @@ impl Io {
         if cx.feed.is_waiting() {
             hear_hub(cx, &mut self.connections, id_base, true);
         }
-        if sweeps {
-            self.swept = cx.now;
+        if checks_timeouts {
+            self.timeouts_checked = cx.now;
             cx.census.age_peaks();
         }
-        if sweeps || cx.changes.clients > 0 {
+        if checks_timeouts || cx.changes.clients > 0 {
             for connection in self.connections.values_mut() {
-                if sweeps {
-                    connection.sweep(cx);
+                if checks_timeouts {
+                    connection.check_timeouts(cx);
                     connection.recount(cx);
                 }
                 if connection.closing == Closing::Now || connection.tell_blocked(cx) {

@@ -362,7 +362,7 @@ impl Connection {
     pub(super) fn notify(&mut self, cx: &mut Context, notice: Notice) {
         self.late_notice_bytes += notice.bytes();
         self.late_notices.push(notice);
-        if self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec {
+        if self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.exec.is_replaying() {
             self.release_notices(cx);
         }
         if self.late_notice_bytes > LATE_NOTICE_BYTES_MAX {
@@ -405,7 +405,7 @@ impl Connection {
         }
         self.late_notice_bytes = 0;
         for notice in std::mem::take(&mut self.late_notices) {
-            let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.resp3);
+            let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.session.resp3);
             self.write_notice(cx, notice, &mut sink);
             self.output.data = sink.out;
         }
@@ -414,10 +414,10 @@ impl Connection {
     fn write_notice(&mut self, cx: &mut Context, notice: Notice, out: &mut RespSink) {
         let is_subscribed = self.is_subscribed();
         let keys = match (notice, &mut self.tracking) {
-            (Notice::Redirected(_, keys), _) if self.resp3 || is_subscribed => keys,
+            (Notice::Redirected(_, keys), _) if self.session.resp3 || is_subscribed => keys,
             (Notice::Broken, Some(tracking)) => {
                 tracking.is_broken = true;
-                if self.resp3 {
+                if self.session.resp3 {
                     write_push(&[b"tracking-redir-broken"], 1, out);
                     out.int(tracking.redirect as i64);
                 }
@@ -438,7 +438,7 @@ impl Connection {
                     _ => return,
                 };
                 // A prefix can match keys that the user has no permission for.
-                let rights = self.rights.as_ref().filter(|_| tracking.is_broadcast);
+                let rights = self.session.rights().filter(|_| tracking.is_broadcast);
                 let of_others = |keys: Vec<(Vec<u8>, u64)>| -> Request {
                     let keys = keys
                         .iter()
@@ -455,14 +455,14 @@ impl Connection {
                             .notices
                             .push((tracking.redirect, Notice::Redirected(self.id, keys)))
                     }
-                    keys if self.resp3 => keys,
+                    keys if self.session.resp3 => keys,
                     _ => return,
                 }
             }
             _ => return,
         };
         write_push(
-            if self.resp3 {
+            if self.session.resp3 {
                 &[b"invalidate"]
             } else {
                 &[b"message", b"__redis__:invalidate"]

@@ -1,7 +1,7 @@
 //! MULTI, EXEC and WATCH. The shards' commands of a transaction are one unit; the others are replayed after it.
 
 use super::commands::{database_of, Timer};
-use super::connection::{Closing, Connection, Flow, Wait};
+use super::connection::{Closing, Complaint, Connection, Exec, Flow, Wait};
 use super::redirects::Slots;
 use super::rows::{is_one_of, Action, Row};
 use super::units::{stored_keys, write_for_caller, Form, Kind, State, Unit};
@@ -15,7 +15,7 @@ use protocol::{Args, Fail, Refused};
 use shm::databases;
 
 const QUEUED_MAX: usize = 1_000_000;
-/// The shards run these subcommands of SCRIPT and FUNCTION, so that later commands find them done.
+/// The shards run these subcommands of SCRIPT and FUNCTION, so that later commands of the transaction see their effect.
 const OF_SHARDS: [&str; 7] = ["DELETE", "DUMP", "EXISTS", "FLUSH", "LIST", "LOAD", "RESTORE"];
 
 #[derive(Default)]
@@ -25,18 +25,16 @@ pub struct Transaction {
     pub count: usize,
     pub is_broken: bool,
     denies_oom: bool,
-    /// Of the commands before the first error, as in Redis.
+    /// The hash slots of the commands before the first error, as in Redis.
     pub(super) slots: Slots,
     pub(super) writes: bool,
 }
 
 pub enum Step {
     Reply(Vec<u8>),
-    /// A request, as RESP.
     Command(Vec<u8>),
 }
 
-/// Visit each request with its row, its arguments and its bytes.
 fn each(mut requests: &[u8], mut visit: impl FnMut(&'static Row, &Args, &[u8])) {
     let mut parser = Parser::default();
     while let Ok(Some(bytes)) = parser.parse(requests, false) {
@@ -60,7 +58,9 @@ impl Transaction {
 
 impl Connection {
     pub(super) fn enqueue(&mut self, cx: &mut Context, row: &Row, args: &Args) -> Flow {
-        let transaction = self.transaction.as_mut().expect("the caller has checked");
+        let Exec::Queuing(transaction) = &mut self.exec else {
+            unreachable!("the caller has checked")
+        };
         let denies_oom = row.denies_oom(args);
         if matches!(row.action, Action::Call) && row.has("no_multi") {
             return self.reject(cx, None, Fail::err("Command not allowed inside a transaction"));
@@ -74,7 +74,7 @@ impl Connection {
             );
         }
         if transaction.requests.len() > cx.options.input_bytes_max {
-            self.give_up("its transaction is over the query buffer limit");
+            self.give_up(Complaint::Other("its transaction is over the query buffer limit"));
             return Flow::Last;
         }
         transaction.requests.reserve(512);
@@ -91,7 +91,7 @@ impl Connection {
 
     /// End the transaction, if there is one, and watch nothing.
     pub(super) fn discard(&mut self, cx: &mut Context) {
-        self.transaction = None;
+        self.exec.take_queued();
         if !self.watched.is_empty() {
             let counts = &cx.shared.watched_keys;
             self.watched.keys().for_each(|key| counts.remove(counts.hash(key)));
@@ -99,16 +99,16 @@ impl Connection {
         }
     }
 
-    /// A stamp shows any change of a key that exists. The log shows that a missing key existed for a while.
+    /// Execute WATCH. A change of an existing key shows in its stamp, and the log shows that a missing key existed meanwhile.
     pub(super) fn watch(&mut self, cx: &mut Context, keys: &Args) -> Result<Flow, Fail> {
-        if self.transaction.is_some() {
+        if self.exec.is_queuing() {
             return Err(Fail::err("WATCH inside MULTI is not allowed"));
         } else if !self.queue.units.is_empty() {
             return Ok(Flow::Again);
         }
         cx.changes.need();
         for key in keys {
-            let key = [&databases::prefix(self.database), *key].concat();
+            let key = [&databases::prefix(self.session.database), *key].concat();
             if !self.watched.contains_key(&key) {
                 self.watched.insert(key.clone(), 0);
                 let mut unit = self.queue.unit(Kind::Command, true, self.slots);
@@ -131,7 +131,7 @@ impl Connection {
         if (self.has_no_loop() || !self.watched.is_empty()) && !self.queue.units.is_empty() {
             return Ok(Flow::Again);
         }
-        let transaction = self.transaction.take().ok_or(Fail::err("EXEC without MULTI"))?;
+        let transaction = self.exec.take_queued().ok_or(Fail::err("EXEC without MULTI"))?;
         let is_touched =
             !self.watched.is_empty() && cx.changes.is_touched(self.id, self.watched.values().any(|&stamp| stamp == 0));
         let watched: Vec<_> = self
@@ -165,7 +165,7 @@ impl Connection {
                 .as_ref()
                 .map_or(Reach::Any, |topology| topology.slots.of_keys(keys));
         }
-        let (mut own_keys, mut database) = (Vec::new(), self.database);
+        let (mut own_keys, mut database) = (Vec::new(), self.session.database);
         if self.has_no_loop() {
             each(&transaction.requests, |row, args, _| match row.action {
                 _ if cx.cluster_refusal(row, args).is_some() => {}
@@ -192,7 +192,7 @@ impl Connection {
     }
 
     fn write_queued(&mut self, cx: &mut Context, unit: &mut Unit, requests: &[u8]) {
-        let mut database = self.database;
+        let mut database = self.session.database;
         each(requests, |row, args, request| {
             let is_of_scripts = matches!(row.name, "SCRIPT" | "FUNCTION") && is_one_of(args[1], &OF_SHARDS);
             let is_of_database = matches!(row.name, "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DBSIZE" | "RANDOMKEY");
@@ -237,9 +237,9 @@ impl Connection {
     pub(super) fn lingers(&mut self, cx: &mut Context) -> bool {
         let is_owed = |form: &Form| matches!(form, Form::Replayed(request) if !request.is_empty());
         let is_in_flight = matches!(self.wait, Wait::Units(_) | Wait::Handed) && self.queue.forms.iter().any(is_owed);
-        // Otherwise it has lingered already, and nothing has happened since.
+        // Without news, this function has already returned true, and the connection has made no progress since.
         let has_news = !self.has_ended || !self.output.rest().is_empty();
-        if !(has_news && (self.is_in_exec || is_in_flight)) {
+        if !(has_news && (self.exec.is_replaying() || is_in_flight)) {
             return false;
         }
         for unit in &mut self.queue.units {
@@ -249,24 +249,24 @@ impl Connection {
             }
         }
         self.output = Default::default();
-        (self.closing, self.has_ended, self.is_exec_silent) = (Closing::AfterReply, true, true);
+        (self.closing, self.has_ended) = (Closing::AfterReply, true);
+        if let Exec::Replaying { is_silent, .. } = &mut self.exec {
+            *is_silent = true;
+        }
         cx.due.push(self.id);
         true
     }
 
-    /// Take the next steps of an EXEC. Returns whether there may be more to do.
+    /// Continue `Exec::Replaying`. Returns whether there may be more to do.
     pub(super) fn go_on_with_exec(&mut self, cx: &mut Context) -> bool {
         let mut timer = Timer::default();
         while self.wait == Wait::Nothing && self.queue.units.is_empty() {
-            if self.is_output_full() && !self.replay.is_empty() {
+            if self.is_output_full() && matches!(&self.exec, Exec::Replaying { steps, .. } if !steps.is_empty()) {
                 timer.stop(cx);
                 return false;
             }
-            match self.replay.pop_front() {
-                None => {
-                    self.is_in_exec = false;
-                    break;
-                }
+            match self.exec.next_step() {
+                None => break,
                 Some(Step::Reply(reply)) => self.reply(|out| out.out.extend_from_slice(&reply)),
                 Some(Step::Command(request)) => {
                     let mut flow = Flow::Next;
@@ -275,8 +275,8 @@ impl Connection {
                         "SSUBSCRIBE" => self.fail(cx, &Fail::err("SSUBSCRIBE isn't allowed for a DENY BLOCKING client")),
                         _ => flow = self.begin(cx, args, false, &mut timer),
                     });
-                    if flow == Flow::Again {
-                        self.replay.push_front(Step::Command(request));
+                    if let (Flow::Again, Exec::Replaying { steps, .. }) = (flow, &mut self.exec) {
+                        steps.push_front(Step::Command(request));
                     }
                 }
             }

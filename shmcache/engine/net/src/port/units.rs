@@ -252,12 +252,17 @@ impl Connection {
             }
             unit.kind = Kind::Transaction { is_exec: false };
             self.queue.begin_transaction(&mut unit);
-            self.write_own(cx, &mut unit, stored_keys(self.database, spec, args), |own, cx, unit| {
-                own.write_command(cx, unit, row, spec, args, own.database);
-            });
+            self.write_own(
+                cx,
+                &mut unit,
+                stored_keys(self.session.database, spec, args),
+                |own, cx, unit| {
+                    own.write_command(cx, unit, row, spec, args, own.session.database);
+                },
+            );
             self.queue.end_transaction(&unit);
         } else {
-            self.write_command(cx, &mut unit, row, spec, args, self.database);
+            self.write_command(cx, &mut unit, row, spec, args, self.session.database);
         }
         let flow = if unit.kind == Kind::Command { Flow::Next } else { Flow::Last };
         self.queue.add(unit);
@@ -355,7 +360,7 @@ impl Connection {
         write_for_caller(
             row.name,
             args,
-            self.rights.as_ref().map(|_| &self.packed_rights[..]),
+            self.session.restriction.as_ref().map(|user| &user.packed[..]),
             database,
             is_told,
             false,

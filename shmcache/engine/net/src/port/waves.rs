@@ -163,7 +163,7 @@ impl Connection {
                 }
             }
             self.queue.written += 1;
-            self.verdict = None;
+            self.blocked.verdict = None;
         }
         timer.stop(cx);
         if self.queue.replies.len() > BRIEF_REPLY_BYTES && self.queue.is_cut_short() {
@@ -255,7 +255,7 @@ impl Connection {
             return self.hand_over(cx, if is_parallel { &wave[..1] } else { &wave });
         }
         let (count, wave) = (fitting.len(), fitting);
-        if first.kind == Kind::Blocking && self.parks_at_once && !self.has_ended {
+        if first.kind == Kind::Blocking && self.blocked.parks_at_once && !self.has_ended {
             return self.park(cx, wave[0]);
         }
         // A worker holds the reply to a whole frame, so reads share none with writes. Scripts may be either.
@@ -319,7 +319,7 @@ impl Connection {
     /// Whether the blocking command that was just queued may be tried together with an identical one. If it finds nothing, neither will that.
     pub(super) fn may_repeat_try(&self) -> bool {
         let is_try = |unit: &Unit| unit.kind == Kind::Blocking && matches!(unit.reach, Reach::One(_));
-        !self.parks_at_once && self.wait == Wait::Nothing && self.queue.units.first().is_some_and(is_try)
+        !self.blocked.parks_at_once && self.wait == Wait::Nothing && self.queue.units.first().is_some_and(is_try)
     }
 
     /// Have a blocking command wait at its shard.
@@ -344,14 +344,14 @@ impl Connection {
 
     /// End a WAIT, or the wait of a parked command unless it is being served. Returns whether there is one.
     pub fn unpark(&mut self, cx: &mut Context, verdict: Verdict) -> bool {
-        if self.wait == Wait::Replicas {
+        if matches!(self.wait, Wait::Replicas { .. }) {
             self.end_wait(cx, verdict);
             return true;
         }
         let Wait::Parked(shard, number) = self.wait else {
             return false;
         };
-        self.verdict = Some(verdict);
+        self.blocked.verdict = Some(verdict);
         if let Some(shard) = cx.shards.get(shard as usize) {
             let mut body = Vec::new();
             write_command("UNPARK", &[itoa::Buffer::new().format(number).as_bytes()], 0, &mut body);
@@ -373,7 +373,7 @@ impl Connection {
 
     /// The gateway is about to stop. Returns whether a command that has begun still lacks its reply.
     pub fn drain(&mut self, cx: &mut Context) -> bool {
-        if matches!(self.wait, Wait::Parked(..)) && self.verdict.is_none() {
+        if matches!(self.wait, Wait::Parked(..)) && self.blocked.verdict.is_none() {
             self.unpark(cx, Verdict::Recalled);
         }
         self.flush(cx, true);

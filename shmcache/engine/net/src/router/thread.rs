@@ -8,7 +8,6 @@ use protocol::lines::Line;
 use protocol::sockets::{Alarm, Epoll, Events, ENDED};
 use protocol::zmq::{Frame, Socket};
 use std::io;
-use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,13 +53,7 @@ impl Thread {
             alarm,
         });
         let own = thread.clone();
-        std::thread::Builder::new()
-            .name(format!("router {number}"))
-            .stack_size(16 << 20)
-            .spawn(move || {
-                // The supervisor restarts a router that has ended, but would not notice a dead thread.
-                catch_unwind(AssertUnwindSafe(|| own.run(&epoll))).unwrap_or_else(|_| std::process::abort());
-            })?;
+        crate::sharing::spawn(format!("router {number}"), move || own.run(&epoll))?;
         Ok(thread)
     }
 

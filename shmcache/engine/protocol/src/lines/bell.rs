@@ -2,28 +2,27 @@
 //!
 //! Whether reading waits, and how long, is set where the descriptor comes from.
 
-use crate::sockets;
+use crate::sockets::{self, RecvFlags};
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::mem::{ManuallyDrop, MaybeUninit};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// More than a socket of the default size holds: the kernel charges some 750 bytes for each ring.
+/// One read takes this many wake-up bytes, more than a socket of the default size holds.
 const RINGS_PER_READ: usize = 512;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
     Ring,
-    /// Nothing for as long as the descriptor waits.
+    /// No byte arrived before the socket's timeout.
     Nothing,
-    /// The other side is gone.
     Gone,
 }
 
 pub struct Bell {
     file: ManuallyDrop<File>,
-    /// In a client, whose program may close all descriptors, as a daemon does, and have other files under their numbers then: those must
-    /// not be written, read or closed. An owner is a process of our own.
+    /// A client checks this inode before each use, because its program may have closed the descriptor and reused the number.
+    /// Workers have None.
     inode: Option<u64>,
 }
 
@@ -47,24 +46,21 @@ impl Bell {
         self.inode.is_none() || self.inode == inode_of(&self.file)
     }
 
-    /// Wake the other side. If it does not take it now there are rings enough that it has not heard; if it is gone, `hear` will tell.
+    /// Wake the other side. Errors do not matter: a full socket already holds wake-ups, and `hear` reports a closed one.
     #[inline]
-    #[allow(unsafe_code)]
     pub fn ring(&self) {
         if self.is_whole() {
-            // Not by `write`: that may end a process (SIGPIPE) when the other side is gone.
-            let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
-            // SAFETY: the call reads the one byte that it is given.
-            unsafe { libc::send(self.file.as_raw_fd(), [0u8].as_ptr().cast(), 1, flags) };
+            // `write` could end this process with SIGPIPE if the other side is gone.
+            let _ = rustix::net::send(&*self.file, &[0], sockets::SEND_NOW);
         }
     }
 
-    /// Sleep until it rings, or so many ms. True: it has rung, or the other side is gone.
+    /// Sleep for up to `ms`. Returns whether the other side has rung or is gone.
     pub fn rest(&self, ms: i32) -> bool {
         self.poll(libc::POLLIN, ms)
     }
 
-    /// The same, or until `send` takes more.
+    /// As `rest`, but also wakes when the socket has room.
     pub fn rest_for_room(&self, ms: i32) -> bool {
         self.poll(libc::POLLIN | libc::POLLOUT, ms)
     }
@@ -80,76 +76,50 @@ impl Bell {
         unsafe { libc::poll(&mut waited, 1, ms) != 0 }
     }
 
-    /// Send through the descriptor what it takes now: how much that is; None: the other side is gone.
+    /// Send without waiting. Returns how many bytes were sent, or None if the other side is gone.
     pub fn send(&self, data: &[u8]) -> Option<usize> {
         self.is_whole().then(|| sockets::send(&*self.file, data).ok()).flatten()
     }
 
-    /// Read what comes through the descriptor, as much as the buffer has room for without growing.
-    #[allow(unsafe_code)]
+    /// Append received bytes to the buffer, up to its capacity.
     pub fn receive(&self, buffer: &mut Vec<u8>, waits: bool) -> Heard {
-        if !self.is_whole() {
-            return Heard::Gone;
-        }
-        let room = buffer.spare_capacity_mut();
-        let flags = if waits { 0 } else { libc::MSG_DONTWAIT };
-        // SAFETY: the call writes into the room that it is given.
-        let came = unsafe { libc::recv(self.file.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), flags) };
-        match usize::try_from(came) {
-            Ok(0) => Heard::Gone,
-            Ok(came) => {
-                // SAFETY: so many bytes were written behind the old end.
-                unsafe { buffer.set_len(buffer.len() + came) };
-                Heard::Ring
-            }
-            Err(_) if is_for_later(&io::Error::last_os_error()) => Heard::Nothing,
-            Err(_) => Heard::Gone,
-        }
+        let (room, flags) = (
+            buffer.capacity() - buffer.len(),
+            if waits { RecvFlags::empty() } else { RecvFlags::DONTWAIT },
+        );
+        self.read_with(|file| sockets::append(file, buffer, room, flags))
     }
 
-    /// Take note of all rings so far. Without any it waits as long as the descriptor does: only for a side that has announced its sleep.
+    /// Consume all wake-ups, or wait for one until the socket's timeout. The caller must have announced that it sleeps.
     #[inline]
     pub fn hear(&self) -> Heard {
-        self.read_rings(0)
+        self.read_rings(RecvFlags::empty())
     }
 
-    /// As `hear`, without waiting.
     #[inline]
     pub fn hear_now(&self) -> Heard {
-        self.read_rings(libc::MSG_DONTWAIT)
+        self.read_rings(RecvFlags::DONTWAIT)
     }
 
     #[inline]
-    #[allow(unsafe_code)]
-    fn read_rings(&self, flags: i32) -> Heard {
-        if !self.is_whole() {
-            return Heard::Gone;
-        }
-        let mut rings = MaybeUninit::<[u8; RINGS_PER_READ]>::uninit();
-        // SAFETY: the call writes into the room that it is given, which is never read.
-        match unsafe { libc::recv(self.file.as_raw_fd(), rings.as_mut_ptr().cast(), RINGS_PER_READ, flags) } {
-            0 => Heard::Gone,
-            1.. => Heard::Ring,
-            _ if is_for_later(&io::Error::last_os_error()) => Heard::Nothing,
+    fn read_rings(&self, flags: RecvFlags) -> Heard {
+        let mut rings = [MaybeUninit::uninit(); RINGS_PER_READ];
+        self.read_with(|file| sockets::done(rustix::net::recv(file, &mut rings, flags).map(|(_, count)| count)))
+    }
+
+    #[inline]
+    fn read_with(&self, read: impl FnOnce(&File) -> io::Result<Option<usize>>) -> Heard {
+        match self.is_whole().then(|| read(&self.file)) {
+            Some(Ok(Some(1..))) => Heard::Ring,
+            Some(Ok(None)) => Heard::Nothing,
             _ => Heard::Gone,
         }
     }
 }
 
-fn is_for_later(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
-}
-
-/// Zero, which no file has, for a descriptor that is closed.
-#[allow(unsafe_code)]
+/// Zero, which no file has, for a descriptor that is closed. `File::metadata` would take longer.
 fn inode_of(file: &File) -> Option<u64> {
-    let mut status = MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: the call fills in the structure that it is given, which zeros are a value of, too. `metadata` asks for more, and takes longer.
-    let status = unsafe {
-        libc::fstat(file.as_raw_fd(), status.as_mut_ptr());
-        status.assume_init()
-    };
-    Some(status.st_ino)
+    Some(rustix::fs::fstat(file).map_or(0, |status| status.st_ino))
 }
 
 /// -1 if the descriptor is not the bell's any more.

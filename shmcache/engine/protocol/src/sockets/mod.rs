@@ -1,8 +1,11 @@
 //! System calls on descriptors that others have opened: waiting for many, receiving, sending, waking.
 #![allow(unsafe_code)]
 
+use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
+use rustix::io::Errno;
+use rustix::net::{self, recv, SendFlags};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -11,77 +14,44 @@ mod ringer;
 #[cfg(target_os = "linux")]
 pub use linux::*;
 pub use ringer::Ringer;
+pub use rustix::net::RecvFlags;
+
+/// `send` neither waits nor raises SIGPIPE. `rustix` lacks the second flag on macOS.
+pub const SEND_NOW: SendFlags = SendFlags::from_bits_retain((libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as u32);
 
 /// As `receive`, appending up to `most` bytes.
-pub fn append(socket: &OwnedFd, into: &mut Vec<u8>, most: usize) -> io::Result<Option<usize>> {
+pub fn append(socket: &impl AsFd, into: &mut Vec<u8>, most: usize, flags: RecvFlags) -> io::Result<Option<usize>> {
     into.reserve(most);
-    // SAFETY: the call fills in at most the reserved bytes, and the length then covers only those that it has filled in.
-    unsafe {
-        let count = done(libc::recv(
-            socket.as_raw_fd(),
-            into.as_mut_ptr().add(into.len()).cast(),
-            most,
-            libc::MSG_DONTWAIT,
-        ))?;
-        into.set_len(into.len() + count.unwrap_or(0));
-        Ok(count)
-    }
+    let count = done(recv(socket, &mut into.spare_capacity_mut()[..most], flags).map(|((filled, _), _)| filled.len()))?;
+    // SAFETY: the call has filled in this many bytes after the old end.
+    unsafe { into.set_len(into.len() + count.unwrap_or(0)) };
+    Ok(count)
 }
 
-/// What is there, up to the room; None if there is nothing. Zero: the other side has ended.
+/// Read what has arrived, without waiting. Returns None if nothing has, and zero if the other side has closed.
 pub fn receive(socket: &OwnedFd, room: &mut [u8]) -> io::Result<Option<usize>> {
-    // SAFETY: the call fills in as many bytes as it is told that there is room for.
-    let count = unsafe { libc::recv(socket.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), libc::MSG_DONTWAIT) };
-    done(count)
+    done(recv(socket, room, RecvFlags::DONTWAIT).map(|(count, _)| count))
 }
 
-/// Send as much as the kernel takes at once: how many bytes.
-pub fn send(socket: &impl AsRawFd, data: &[u8]) -> io::Result<usize> {
+/// Send without waiting. Returns the number of bytes sent.
+pub fn send(socket: &impl AsFd, data: &[u8]) -> io::Result<usize> {
     // On macOS, MSG_DONTWAIT does not keep `send` from waiting for room (`sosendcheck` in XNU).
-    let _mode = cfg!(not(target_os = "linux")).then(|| NonBlocking::new(socket.as_raw_fd()));
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the call reads the bytes that it is given.
-    let count = unsafe { libc::send(socket.as_raw_fd(), data.as_ptr().cast(), data.len(), flags) };
-    Ok(done(count)?.unwrap_or(0))
-}
-
-/// Keeps a descriptor in non-blocking mode until it is dropped.
-struct NonBlocking {
-    fd: RawFd,
-    flags: libc::c_int,
-}
-
-impl NonBlocking {
-    fn new(fd: RawFd) -> NonBlocking {
-        // SAFETY: the calls take no pointer. If the first fails, so do the others.
-        unsafe {
-            let flags = libc::fcntl(fd, libc::F_GETFL);
-            libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK);
-            NonBlocking { fd, flags }
-        }
-    }
-}
-
-impl Drop for NonBlocking {
-    fn drop(&mut self) {
-        // SAFETY: as in `new`.
-        unsafe { libc::fcntl(self.fd, libc::F_SETFL, self.flags) };
-    }
+    let mode = cfg!(not(target_os = "linux")).then(|| fcntl_getfl(socket)).transpose()?;
+    mode.map(|mode| fcntl_setfl(socket, mode | OFlags::NONBLOCK));
+    let sent = net::send(socket, data, SEND_NOW);
+    mode.map(|mode| fcntl_setfl(socket, mode));
+    Ok(done(sent)?.unwrap_or(0))
 }
 
 /// Send what is corked, and the end of the stream.
 pub fn end_writes(socket: &OwnedFd) {
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_WR) };
+    let _ = net::shutdown(socket, net::Shutdown::Write);
 }
 
-fn done(count: isize) -> io::Result<Option<usize>> {
-    if count >= 0 {
-        return Ok(Some(count as usize));
-    }
-    let error = io::Error::last_os_error();
-    match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => Ok(None),
-        _ => Err(error),
+/// None if the call should be repeated later.
+pub fn done(result: Result<usize, Errno>) -> io::Result<Option<usize>> {
+    match result {
+        Err(Errno::AGAIN | Errno::INTR) => Ok(None),
+        result => Ok(Some(result?)),
     }
 }

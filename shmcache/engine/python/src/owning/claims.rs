@@ -34,7 +34,5 @@ fn cross_counts(owner: &mut PyOwner) -> PyResult<[(&'static str, u64); 5]> {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("CLAIM_ROW_BYTES", ROW_BYTES)?;
-    module.add_function(wrap_pyfunction!(join_board, module)?)?;
-    module.add_function(wrap_pyfunction!(leave_board, module)?)?;
-    module.add_function(wrap_pyfunction!(cross_counts, module)?)
+    functions!(module, join_board, leave_board, cross_counts)
 }

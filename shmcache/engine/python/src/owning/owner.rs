@@ -484,10 +484,6 @@ impl PyOwner {
         Ok(())
     }
 
-    fn lease_epoch(&mut self) -> PyResult<u64> {
-        Ok(self.get()?.lease_epoch())
-    }
-
     #[getter]
     fn is_replica(&mut self) -> PyResult<bool> {
         Ok(self.get()?.is_replica())
@@ -845,6 +841,6 @@ impl PyOwner {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyOwner>()?;
-    module.add_function(wrap_pyfunction!(slow_words, module)?)
+    classes!(module, PyOwner)?;
+    functions!(module, slow_words)
 }

@@ -2,7 +2,7 @@
 
 use super::owner::PyOwner;
 use pyo3::prelude::*;
-use worker::parked::{PARKED_BYTES_MAX, PARKED_MAX};
+use worker::parked::PARKED_BYTES_MAX;
 
 #[pyfunction]
 fn unblock_writers(owner: &mut PyOwner) -> PyResult<()> {
@@ -20,9 +20,6 @@ fn parked_counts(owner: &mut PyOwner) -> PyResult<(usize, usize)> {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add("PARKED_MAX", PARKED_MAX)?;
     module.add("PARKED_BYTES_MAX", PARKED_BYTES_MAX)?;
-    module.add_function(wrap_pyfunction!(unblock_writers, module)?)?;
-    module.add_function(wrap_pyfunction!(drain_parked, module)?)?;
-    module.add_function(wrap_pyfunction!(parked_counts, module)?)
+    functions!(module, unblock_writers, drain_parked, parked_counts)
 }

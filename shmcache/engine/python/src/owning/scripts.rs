@@ -123,11 +123,14 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SCRIPT_NOTICE_S", limits::NOTICE.as_secs_f64())?;
     module.add("LIBRARIES_BYTES_MAX", limits::LIBRARIES_BYTES_MAX)?;
     module.add("FLAG_SCRIPTS", worker::commands::batch::FLAG_SCRIPTS)?;
-    module.add_function(wrap_pyfunction!(library_name, module)?)?;
-    module.add_function(wrap_pyfunction!(set_library_files, module)?)?;
-    module.add_function(wrap_pyfunction!(settle_libraries, module)?)?;
-    module.add_function(wrap_pyfunction!(state_libraries, module)?)?;
-    module.add_function(wrap_pyfunction!(libraries_in, module)?)?;
-    module.add_function(wrap_pyfunction!(libraries_stated_after, module)?)?;
-    module.add_class::<PyScripts>()
+    classes!(module, PyScripts)?;
+    functions!(
+        module,
+        library_name,
+        set_library_files,
+        settle_libraries,
+        state_libraries,
+        libraries_in,
+        libraries_stated_after
+    )
 }

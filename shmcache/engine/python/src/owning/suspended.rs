@@ -90,10 +90,13 @@ fn sender_of(line: u64, request: u64) -> Sender {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SENDER_BITS", SENDER_BITS)?;
-    module.add_class::<PySuspended>()?;
-    module.add_function(wrap_pyfunction!(allow_suspension, module)?)?;
-    module.add_function(wrap_pyfunction!(note_failed_borrow, module)?)?;
-    module.add_function(wrap_pyfunction!(take_asked_shortage, module)?)?;
-    module.add_function(wrap_pyfunction!(spare_keys, module)?)?;
-    module.add_function(wrap_pyfunction!(sender_of, module)?)
+    classes!(module, PySuspended)?;
+    functions!(
+        module,
+        allow_suspension,
+        note_failed_borrow,
+        take_asked_shortage,
+        spare_keys,
+        sender_of
+    )
 }

@@ -126,13 +126,15 @@ fn function_rows(py: Python<'_>, fd: i32) -> PyResult<Vec<(Bound<'_, PyBytes>, C
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("CACHES_BYTES", BYTES)?;
     module.add("CACHES_FIXED_BYTES", FIXED_BYTES)?;
-    module.add_function(wrap_pyfunction!(mark_keys, module)?)?;
-    module.add_function(wrap_pyfunction!(mark_pattern, module)?)?;
+    functions!(module, mark_keys, mark_pattern)?;
     module.add("SPREAD_SLOTS", SPREAD)?;
-    module.add_function(wrap_pyfunction!(hiding_patterns, module)?)?;
-    module.add_function(wrap_pyfunction!(is_packed_key, module)?)?;
-    module.add_function(wrap_pyfunction!(may_be_reserved, module)?)?;
-    module.add_function(wrap_pyfunction!(shard_of_slot, module)?)?;
-    module.add_function(wrap_pyfunction!(has_marks, module)?)?;
-    module.add_function(wrap_pyfunction!(function_rows, module)?)
+    functions!(
+        module,
+        hiding_patterns,
+        is_packed_key,
+        may_be_reserved,
+        shard_of_slot,
+        has_marks,
+        function_rows
+    )
 }

@@ -115,8 +115,6 @@ impl PyCallSite {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyKeyPlan>()?;
-    module.add_class::<PyCallSite>()?;
-    module.add_class::<PyMiss>()?;
-    module.add_function(wrap_pyfunction!(are_bound, module)?)
+    classes!(module, PyKeyPlan, PyCallSite, PyMiss)?;
+    functions!(module, are_bound)
 }

@@ -444,7 +444,5 @@ impl PyFetcher {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyValueFile>()?;
-    module.add_class::<PyReceipt>()?;
-    module.add_class::<PyFetcher>()
+    classes!(module, PyValueFile, PyReceipt, PyFetcher)
 }

@@ -450,6 +450,6 @@ fn limit_replies(bytes_max: usize) {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("RESP_SOCKET_BYTES_MAX", protocol::reply::SOCKET_BYTES_MAX)?;
-    module.add_function(wrap_pyfunction!(limit_replies, module)?)?;
-    module.add_class::<PyReader>()
+    classes!(module, PyReader)?;
+    functions!(module, limit_replies)
 }

@@ -112,6 +112,5 @@ impl PyShardStream {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<PyStreamFrame>()?;
-    module.add_class::<PyShardStream>()
+    classes!(module, PyStreamFrame, PyShardStream)
 }

@@ -102,6 +102,6 @@ fn attached_clients(hints_fd: i32) -> PyResult<Vec<(u64, u64, u64, u64)>> {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SURVEY_STRETCHES", STRETCHES)?;
-    module.add_function(wrap_pyfunction!(attached_clients, module)?)?;
-    module.add_class::<PySurvey>()
+    classes!(module, PySurvey)?;
+    functions!(module, attached_clients)
 }

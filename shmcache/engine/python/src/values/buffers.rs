@@ -83,6 +83,5 @@ fn checksum_buffers(py: Python<'_>, parts: Vec<PyBuffer<u8>>) -> PyResult<u32> {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("HUGE_BUFFER_BYTES", HUGE_BUFFER_BYTES)?;
-    module.add_function(wrap_pyfunction!(checksum_buffers, module)?)?;
-    module.add_function(wrap_pyfunction!(join_buffers, module)?)
+    functions!(module, checksum_buffers, join_buffers)
 }

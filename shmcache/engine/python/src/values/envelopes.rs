@@ -70,8 +70,5 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("VALUE_PICKLE", envelope::PICKLE)?;
     module.add("MAX_ENVELOPE_BYTES", envelope::BYTES_MAX)?;
     module.add("MAX_DIMENSIONS", envelope::DIMENSIONS_MAX)?;
-    module.add_function(wrap_pyfunction!(matches_fingerprint, module)?)?;
-    module.add_function(wrap_pyfunction!(plain_value, module)?)?;
-    module.add_function(wrap_pyfunction!(read_envelope, module)?)?;
-    module.add_function(wrap_pyfunction!(write_envelope, module)?)
+    functions!(module, matches_fingerprint, plain_value, read_envelope, write_envelope)
 }

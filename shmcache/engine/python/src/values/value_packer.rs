@@ -294,6 +294,5 @@ fn encode_value<'py>(
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("TUPLE_CODE", TUPLE_CODE)?;
-    module.add_function(wrap_pyfunction!(encode_value, module)?)?;
-    module.add_function(wrap_pyfunction!(pack_value, module)?)
+    functions!(module, encode_value, pack_value)
 }

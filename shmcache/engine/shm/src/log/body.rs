@@ -23,7 +23,7 @@ const LIBRARIES: u8 = 0xf0;
 const SWEEP: u8 = 0xf1;
 const PERMIT_GAP: u8 = 0xf2;
 
-/// Commands log notices only while a tailer of this name is registered.
+/// Overwritten writes of a transaction keep their keyspace events only while a log tailer of this name is registered.
 pub const EVENTS_TAILER: &str = "hub";
 
 pub enum Body<'a> {
@@ -35,24 +35,24 @@ pub enum Body<'a> {
     Mark(&'a [u8]),
     Sweep(Sweep),
     PatternDeletion(PatternDeletion<'a>),
-    /// Has the key of a sweep, but this value, which is neither a sweep nor a pattern deletion. Replay skips it.
+    /// A record with the key of FLUSHDB and SWAPDB, but with this unknown value. Replay skips it.
     UnknownSweep(&'a [u8]),
     Libraries(Libraries<'a>),
     /// Carries the keyspace event of this write, which a later write of the same group has replaced. The value is omitted.
     Notice(Record<'a>),
     /// An active-active peer has deleted all subkeys of this collection up to the record's stamp.
     CollectionTombstone(CollectionId),
-    /// Only its stamp matters: a permit may have changed its holder at that time (`fencing.rs` in the worker).
+    /// A semaphore permit may have changed its holder at the record's stamp (`fencing.rs` in the worker).
     PermitGap,
 }
 
 /// Which shards of another host get a record.
 pub enum Route<'a> {
-    /// The shard that has the slot of the record's key.
+    /// The record goes to the shard of its key's slot.
     Slot,
-    /// The shard that has slot 0. The record concerns the whole instance, so dropping that slot does not undo it.
+    /// The record concerns the whole instance. It goes to the shard of slot 0, and stays valid if that slot moves.
     Instance,
-    /// Each shard that has a slot of this bitmap.
+    /// The record goes to each shard that has a slot of this bitmap.
     Slots(&'a [u8]),
     Nowhere,
 }
@@ -80,7 +80,7 @@ pub fn permit_gap_key(slot: u16) -> PartKey {
     part_key(slot, 0, &[PERMIT_GAP])
 }
 
-/// The length in the log of a notice or of libraries, whose value has these bytes. A notice's value is the written key.
+/// The length in the log of a `Notice` for this key, or of a `Libraries` record with this value.
 pub fn special_bytes(value: &[u8]) -> u64 {
     record_bytes(NAME_AT + 1, value.len())
 }
@@ -114,23 +114,48 @@ impl<'a> Record<'a> {
                 .unwrap_or(Body::UnknownSweep(self.value)),
             (_, [PERMIT_GAP]) => Body::PermitGap,
             (_, &[code]) => Effect::from_code(code).map_or(Body::Write, |effect| {
-                Body::Notice(Record { effect, key: self.value, value: &[], ..*self })
+                Body::Notice(Record {
+                    effect,
+                    key: self.value,
+                    value: &[],
+                    ..*self
+                })
             }),
             (slot, name) => name.try_into().map_or(Body::Write, |id| {
-                Body::CollectionTombstone(CollectionId { slot, id: u64::from_le_bytes(id) })
+                Body::CollectionTombstone(CollectionId {
+                    slot,
+                    id: u64::from_le_bytes(id),
+                })
             }),
         }
     }
 
-    /// The reverse of `body`: call `take` with this record, changed so that it stores `body`.
+    /// Encode `body` in this record's key, value and flags, and call `take` with the result.
     pub fn storing<T>(self, body: &Body, take: impl FnOnce(Record) -> T) -> T {
         let of_instance = |name| part_key(0, 0, &[name]);
-        let plain = Record { effect: Effect::Delete, event: 0, ..self };
+        let plain = Record {
+            effect: Effect::Delete,
+            event: 0,
+            ..self
+        };
         match body {
             Body::Write | Body::Flush(_) | Body::UnknownSweep(_) | Body::CollectionTombstone(_) | Body::PermitGap => take(self),
-            Body::Mark(value) => take(Record { key: &MARK_KEY, value, ..plain }),
-            Body::Sweep(sweep) => take(Record { key: &of_instance(SWEEP), value: &sweep.value(), created: sweep.is_complete, ..plain }),
-            Body::PatternDeletion(deletion) => take(Record { key: &of_instance(SWEEP), value: &deletion.value(), ..plain }),
+            Body::Mark(value) => take(Record {
+                key: &MARK_KEY,
+                value,
+                ..plain
+            }),
+            Body::Sweep(sweep) => take(Record {
+                key: &of_instance(SWEEP),
+                value: &sweep.value(),
+                created: sweep.is_complete,
+                ..plain
+            }),
+            Body::PatternDeletion(deletion) => take(Record {
+                key: &of_instance(SWEEP),
+                value: &deletion.value(),
+                ..plain
+            }),
             Body::Libraries(libraries) => take(Record {
                 key: &of_instance(LIBRARIES),
                 value: libraries.packed,

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 /// A larger frame is refused, and its receiver takes a full sync instead.
 pub const MAX_FRAME_BYTES: usize = 2 << 30;
 
-/// How long to wait for the owner to apply what it has published.
+/// How long a tailer waits for the worker to apply a record that it has logged.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
@@ -43,7 +43,6 @@ pub enum FrameError {
     Tail(TailError),
     /// The data region cannot be read just now; nothing was consumed.
     Unread(Unread),
-    /// More than MAX_FRAME_BYTES would have to be shipped as one frame.
     TooLarge,
 }
 
@@ -64,25 +63,25 @@ impl From<Unread> for FrameError {
 pub struct Frame {
     pub from: u64,
     pub to: u64,
-    /// The sequence numbers include the dropped records, so those of consecutive frames are dense.
+    /// The range of sequence numbers includes omitted records, so consecutive frames leave no holes.
     pub first_seq: u64,
     pub last_seq: u64,
     pub last_stamp: u64,
-    /// The number of records in `records`.
     pub count: u64,
     pub needs: Needs,
     pub records: Vec<u8>,
-    /// A dropped value has its successor only after a sweep or flush. A replica would show the state in between, so it needs a full sync.
+    /// An overwritten large value was omitted, and a flush lies between it and its key's next record. A replica could show a
+    /// state that never existed, so it needs a full sync.
     pub is_torn: bool,
-    /// Where in `records` the first group with a dropped record begins.
+    /// The offset in `records` of the first group from which an overwritten large value was omitted.
     first_gap: Option<usize>,
-    /// The stamps of the groups from the first dropped record to the last successor.
+    /// The range of stamps in which some omitted value is missing.
     gap_stamps: Option<(u64, u64)>,
 }
 
 impl LogTailer {
-    /// The next frame, of about `max_bytes`; None if there is nothing new. It ends after the first group with a stamp of at least
-    /// `until`, unless a gap extends it. An error leaves the position unchanged.
+    /// The next frame, of about `max_bytes`, or None. It ends at the first group whose stamp reaches `until`, or later if it must
+    /// include the replacement of an omitted value. An error leaves the position unchanged.
     pub fn poll_frame(
         &mut self,
         max_bytes: usize,
@@ -165,10 +164,16 @@ impl Frame {
         self
     }
 
-    /// Append a mark without shards, which every release ignores in a replay. Its stamp and its deadline are `gap_stamps`.
+    /// Append a record with `gap_stamps`, so that point-in-time recovery can refuse that time. As a transaction mark without
+    /// shards, it is ignored in a replay.
     pub fn note_gaps(mut self) -> Frame {
         if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
-            let base = Record { seq: self.last_seq, stamp, deadline, ..Record::deletion(&[]) };
+            let base = Record {
+                seq: self.last_seq,
+                stamp,
+                deadline,
+                ..Record::deletion(&[])
+            };
             base.storing(&Body::Mark(&[]), |mark| mark.encode(&mut self.records));
             self.count += 1;
         }
@@ -194,28 +199,34 @@ impl Frame {
     }
 }
 
-/// The pairs of stamps that `Frame::note_gaps` has left in these records.
+/// The ranges of stamps that `Frame::note_gaps` has recorded.
 pub fn noted_gaps(records: &[u8]) -> Vec<(u64, u64)> {
-    let marks = skim_all(records).filter(|record| matches!(record.body(), Body::Mark(_))).flat_map(|mark| Record::decode(mark.bytes));
-    marks.filter(|(mark, _)| mark.deadline != 0).map(|(mark, _)| (mark.stamp, mark.deadline)).collect()
+    let marks = skim_all(records)
+        .filter(|record| matches!(record.body(), Body::Mark(_)))
+        .flat_map(|mark| Record::decode(mark.bytes));
+    marks
+        .filter(|(mark, _)| mark.deadline != 0)
+        .map(|(mark, _)| (mark.stamp, mark.deadline))
+        .collect()
 }
 
 fn widened(stamps: Option<(u64, u64)>, (first, last): (u64, u64)) -> Option<(u64, u64)> {
     Some(stamps.map_or((first, last), |known| (known.0.min(first), known.1.max(last))))
 }
 
-/// Keys whose values were dropped, and have had no successor in the frame yet.
+/// The keys whose large values were omitted because they are overwritten, and whose next record is not in the frame yet.
 #[derive(Default)]
 struct Gaps {
     /// Patches and splices are replaced by whole values.
     whole: bool,
     keys: HashSet<Vec<u8>>,
-    /// The last group had a sweep that did not delete all of `keys`.
+    /// The last group had a FLUSHDB or SWAPDB that did not delete all of `keys`.
     outlast_sweep: bool,
 }
 
 impl Gaps {
-    /// Append the groups in `raw` to the frame, references replaced. True if a record was dropped.
+    /// Append the groups in `raw` to the frame, with values instead of references. Returns whether an overwritten value was
+    /// omitted.
     fn resolve(&mut self, reader: &ShardReader, raw: &[u8], frame: &mut Frame) -> Result<bool, FrameError> {
         let mut out = Regrouped::onto(std::mem::take(&mut frame.records));
         let (mut dropped, mut group_start) = (0, out.bytes.len());
@@ -225,7 +236,8 @@ impl Gaps {
             let (record, length) = Record::decode(&raw[at..]).map_err(|what| TailError::Corrupt(frame.to, what))?;
             // A flush record directly after a sweep shows that the sweep has deleted all keys of the shard.
             let is_flush = record.effect == Effect::Flush && !record.is_move();
-            frame.is_torn |= std::mem::take(&mut self.outlast_sweep) != is_flush && !self.keys.is_empty() && frame.first_gap.is_some();
+            frame.is_torn |=
+                std::mem::take(&mut self.outlast_sweep) != is_flush && !self.keys.is_empty() && frame.first_gap.is_some();
             if let (Body::Sweep(found), 0) = (record.body(), record.node) {
                 sweep.get_or_insert(found);
             }

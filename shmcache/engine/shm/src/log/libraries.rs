@@ -10,10 +10,10 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The packed form of no libraries.
+/// An empty MessagePack array: no function libraries.
 pub const NONE: &[u8] = b"\x90";
 
-/// The result is never 0, because a 0 in the header means that no libraries were logged.
+/// A hash of the function libraries. It is never 0, which in a shard's header means that none were logged.
 pub fn digest(packed: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(packed) | 1
 }
@@ -22,19 +22,25 @@ pub fn digest(packed: &[u8]) -> u64 {
 pub struct Libraries<'a> {
     /// Their texts, as a MessagePack array.
     pub packed: &'a [u8],
-    /// Set if the record is a *statement*, which repeats the libraries instead of changing them, so that its stamp orders nothing.
-    /// It is the Unix time of the statement in a log, and 0 in a snapshot.
+    /// Set if the record only restates unchanged libraries, so that its stamp says nothing of their age. It is the Unix time of
+    /// the record in a log, and 0 in a snapshot.
     pub stated_ms: Option<u64>,
 }
 
-/// The encoded statement of these libraries, for a snapshot.
+/// A record for a snapshot that restates these function libraries.
 pub fn statement(packed: &[u8]) -> Vec<u8> {
-    let (body, mut out) = (Body::Libraries(Libraries { packed, stated_ms: Some(0) }), Vec::new());
+    let (body, mut out) = (
+        Body::Libraries(Libraries {
+            packed,
+            stated_ms: Some(0),
+        }),
+        Vec::new(),
+    );
     Record::deletion(&[]).storing(&body, |record| record.encode(&mut out));
     out
 }
 
-/// Whether these records have a statement that was made after this time, whatever its stamp says.
+/// Whether one of these records restates the function libraries as of a later time than this one (`Libraries::stated_ms`).
 pub fn stated_after(records: &[u8], time_ms: u64) -> bool {
     skim_all(records).any(|record| matches!(record.body(), Body::Libraries(found) if found.stated_ms > Some(time_ms)))
 }
@@ -45,7 +51,6 @@ pub struct Files {
     pub current: PathBuf,
     /// A copy in /dev/shm, because the runtime directory can be deleted while the data remain.
     pub spare: PathBuf,
-    /// The Unix group that may read the files.
     pub gid: Option<u32>,
 }
 
@@ -95,7 +100,7 @@ impl Files {
         self.replace(&self.pending(), packed)
     }
 
-    /// Make the pending file, which has these bytes, the current one. Only a deleted directory makes that fail.
+    /// Replace the current file by the prepared one, which has these bytes. Only a deleted directory makes that fail.
     pub fn publish(&self, packed: &[u8]) {
         let _ = fs::rename(self.pending(), &self.current);
         let _ = self.create(&self.spare, packed);

@@ -9,14 +9,13 @@
 use super::body::MARK_KEY;
 use super::record::record_bytes;
 
-/// A mark's stamp leaves out so many stamps, for the evictions that make room for the transaction.
+/// This many stamps before a cross-shard transaction's stay unused, for the evictions that make room for it.
 pub const STAMPS_BEFORE: u64 = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     pub stamp: u64,
     pub node: u16,
-    /// The encoded list of shards.
     pub value: Vec<u8>,
 }
 

@@ -12,7 +12,7 @@ use super::split::{split, Damage};
 use crate::slots::slot_of;
 use std::collections::HashMap;
 
-/// An atomic step ends after so many bytes, because its shards serve no requests meanwhile.
+/// An atomic step ends after this many bytes, because its shards serve no requests meanwhile.
 const STEP_BYTES: usize = 256 << 10;
 /// An atomic step also ends after 20 ms of stamps, because point-in-time recovery cannot split it.
 const STEP_STAMPS: u64 = 20 << 16;
@@ -20,18 +20,16 @@ const STEP_STAMPS: u64 = 20 << 16;
 pub struct Step {
     /// The largest stamp of an atomic step; None for a plain step.
     pub stamp: Option<u64>,
-    /// The records for each shard of the replica.
     pub parts: Vec<Vec<u8>>,
 }
 
 #[derive(Default)]
 struct Group<'a> {
     bytes: &'a [u8],
-    /// The largest stamp of its log so far, and how many groups have followed the one with that stamp.
+    /// The sort key: the largest stamp in the group's log so far, and how many groups have followed that stamp.
     order: (u64, u64),
-    /// The stamps of its marks. A group that `join` has made can have several.
+    /// The stamps of the cross-shard transactions that the group belongs to. After `join` there can be several.
     marks: Vec<u64>,
-    /// The group must be applied in an atomic step.
     is_atomic: bool,
     is_repeated: bool,
     has_sweep: bool,

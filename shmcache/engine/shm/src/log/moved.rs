@@ -6,7 +6,7 @@ use super::skim::skim_all;
 use crate::parts::is_reserved;
 use crate::slots::{slot_of, SlotSet};
 
-/// How many keys these entries of a copy have. Subkeys do not count.
+/// Count the keys in these records of a slot move. Elements of large collections do not count.
 pub fn count_keys(entries: &[u8]) -> usize {
     skim_all(entries)
         .filter(|record| record.is(Effect::Set) && !is_reserved(record.key))
@@ -20,9 +20,8 @@ pub fn dropped_slots(data: &[u8]) -> Option<SlotSet> {
         .reduce(|all, slots| all.or(&slots))
 }
 
-/// Separate the *drops*, the flushes of moved slots, from the other groups. Those lose the records that a later drop undoes.
-///
-/// No group can contain a drop. Applied in this order, the two results have the effect of `data`, and the second can be one group.
+/// Split `data` into the flushes of moved slots, and the other records except those that a later such flush undoes. Applied in
+/// this order, the two have the effect of `data`, and the second can be one atomic group.
 pub fn drops_first(data: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut later: Vec<SlotSet> = skim_all(data).filter_map(|record| record.dropped_slots()).collect();
     let (mut drops, mut rest) = (Vec::new(), Regrouped::onto(Vec::with_capacity(data.len())));

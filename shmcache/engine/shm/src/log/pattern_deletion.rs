@@ -10,7 +10,7 @@ use super::skim::skim_all;
 use super::Body;
 use crate::slots::SlotSet;
 
-/// No sweep's value begins with this byte.
+/// The first byte of the record's value. It distinguishes the record from FLUSHDB and SWAPDB, which have the same key.
 const ACTION: u8 = 3;
 
 /// Keys that match the glob, and whose value has this length. 0 stands for any length.
@@ -74,9 +74,10 @@ impl<'a> PatternDeletion<'a> {
     }
 }
 
-/// The records of `data` that are pattern deletions.
 pub fn find_all(data: &[u8]) -> impl Iterator<Item = &[u8]> {
-    skim_all(data).filter(|record| matches!(record.body(), Body::PatternDeletion(_))).map(|record| record.bytes)
+    skim_all(data)
+        .filter(|record| matches!(record.body(), Body::PatternDeletion(_)))
+        .map(|record| record.bytes)
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ pub const HEADER_BYTES: u64 = 6 * WORD;
 pub const FILLER: u32 = 1 << 31;
 /// More records of the same atomic group follow.
 pub const FLAG_MORE: u8 = 1;
-/// See `Record::created`.
 pub const FLAG_CREATED: u8 = 2;
 /// The upper half of the flags byte is the value's kind.
 const KIND_SHIFT: u32 = 4;
@@ -34,9 +33,7 @@ pub enum Effect {
     Delete = 2,
     /// The key's deadline is now this; its value is unchanged.
     Deadline = 3,
-    /// The key was deleted because it expired.
     Expired = 4,
-    /// The key was evicted to free memory.
     Evicted = 5,
     /// The shard's keys are deleted. The record has no key.
     Flush = 6,
@@ -45,8 +42,8 @@ pub enum Effect {
     SetRef = 7,
     /// Subkeys of the key's large collection changed. Its root gets this stamp, and keeps its value and deadline.
     Changed = 8,
-    /// Stands for a whole group in the annex (`annex.rs`): `value` is its offset and length there, 8 bytes each. The header is
-    /// that of the group's first record. Tailers get the group's records instead.
+    /// Refers to a group that is too large for the ring: `value` is its offset and length in the annex (`annex.rs`), 8 bytes
+    /// each. The header is that of the group's first record. Tailers get the group's records instead.
     Group = 9,
     /// A range of the key's string changed. `value` is the range's offset (8 bytes), the entry's offset in the writer's region
     /// (8 bytes), and the new bytes. A shorter string is padded with zeros first.
@@ -73,7 +70,7 @@ impl Effect {
         })
     }
 
-    /// Whether the record changes an entry that is there, and does not have its value.
+    /// Whether the record modifies an existing entry, and does not contain its whole value.
     pub fn keeps_value(self) -> bool {
         matches!(self, Effect::Deadline | Effect::Changed | Effect::Patch | Effect::Splice)
     }
@@ -118,16 +115,27 @@ pub struct Record<'a> {
     pub value: &'a [u8],
 }
 
-/// Length in the log of a record with this key and value.
 pub fn record_bytes(key: usize, value: usize) -> u64 {
     HEADER_BYTES + padded(key as u64) + padded(value as u64)
 }
 
 impl<'a> Record<'a> {
-    /// A deletion whose sequence number, stamp, epoch and node are 0.
     pub fn deletion(key: &'a [u8]) -> Record<'a> {
         let (effect, kind) = (Effect::Delete, Kind::String);
-        Record { seq: 0, stamp: 0, epoch: 0, node: 0, effect, kind, event: 0, more: false, created: false, deadline: 0, key, value: &[] }
+        Record {
+            seq: 0,
+            stamp: 0,
+            epoch: 0,
+            node: 0,
+            effect,
+            kind,
+            event: 0,
+            more: false,
+            created: false,
+            deadline: 0,
+            key,
+            value: &[],
+        }
     }
 
     /// The version that decides whether the record is newer than an entry.
@@ -151,7 +159,6 @@ impl<'a> Record<'a> {
         Some((u64::from_le_bytes(*at), u64::from_le_bytes(bytes.try_into().ok()?)))
     }
 
-    /// The offset and the new bytes of a Patch record.
     pub fn patch(&self) -> Option<(usize, &'a [u8])> {
         let (at, rest) = self.value.split_first_chunk::<8>()?;
         let (_, bytes) = rest.split_first_chunk::<8>()?;
@@ -165,7 +172,6 @@ impl<'a> Record<'a> {
         Some(u64::from_le_bytes(*place))
     }
 
-    /// Append the record's bytes to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = self.begin(self.value.len(), out);
         out.extend_from_slice(self.value);
@@ -182,7 +188,6 @@ impl<'a> Record<'a> {
         seal(&mut out[start..]);
     }
 
-    /// Append the header, without its checksum, and the key. Returns where the record starts.
     fn begin(&self, value_bytes: usize, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         let length = record_bytes(self.key.len(), value_bytes);
@@ -196,7 +201,10 @@ impl<'a> Record<'a> {
             | (flags as u64) << 56;
         let sizes = self.key.len() as u64 | (value_bytes as u64) << 32;
         let mut header = [[0; 8]; 6];
-        for (bytes, word) in header.iter_mut().zip([length, self.seq, self.stamp, word3, sizes, self.deadline]) {
+        for (bytes, word) in header
+            .iter_mut()
+            .zip([length, self.seq, self.stamp, word3, sizes, self.deadline])
+        {
             *bytes = word.to_le_bytes();
         }
         out.extend_from_slice(header.as_flattened());
@@ -210,7 +218,6 @@ impl<'a> Record<'a> {
         Record::parse(data, true)
     }
 
-    /// As `decode`, but the checksum is checked only if `verifies` is set.
     #[inline(always)]
     pub fn parse(data: &'a [u8], verifies: bool) -> Result<(Record<'a>, usize), &'static str> {
         let word = |index: usize| u64::from_le_bytes(data[index * 8..index * 8 + 8].try_into().expect("eight bytes"));
@@ -254,30 +261,25 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Write the checksum into an encoded record.
 fn seal(record: &mut [u8]) {
     let checksum = crc32c::crc32c(&record[8..]);
     record[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The offset of the flags byte in a record.
 pub const FLAGS_AT: usize = 3 * 8 + 7;
 
 /// Rewrites groups from which records were removed, so that the last remaining record of each has no FLAG_MORE.
 #[derive(Default)]
 pub struct Regrouped {
     pub bytes: Vec<u8>,
-    /// Where the last record of the group that is being written starts.
     last: Option<usize>,
 }
 
 impl Regrouped {
-    /// Append groups to these bytes.
     pub fn onto(bytes: Vec<u8>) -> Regrouped {
         Regrouped { bytes, last: None }
     }
 
-    /// Append a record of the current group as it is.
     #[inline]
     pub fn push(&mut self, record: &[u8]) {
         self.last = Some(self.bytes.len());
@@ -296,7 +298,6 @@ impl Regrouped {
         written
     }
 
-    /// The current group is complete.
     #[inline]
     pub fn end_group(&mut self) {
         if let Some(start) = self.last.take() {
@@ -309,7 +310,6 @@ impl Regrouped {
     }
 }
 
-/// Set FLAG_MORE in an encoded record.
 pub(super) fn continue_group(record: &mut [u8]) {
     if record[FLAGS_AT] & FLAG_MORE == 0 {
         record[FLAGS_AT] |= FLAG_MORE;

@@ -5,7 +5,6 @@ use super::record::{record_bytes, Effect, Record, FLAG_MORE, HEADER_BYTES};
 use crate::slots::SlotSet;
 
 pub struct Skimmed<'a> {
-    /// The whole record.
     pub bytes: &'a [u8],
     pub key: &'a [u8],
     pub has_more: bool,
@@ -65,7 +64,6 @@ pub fn skim(data: &[u8]) -> Option<Skimmed<'_>> {
     })
 }
 
-/// The records of `data`, up to the first one whose lengths are impossible.
 pub fn skim_all(mut data: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
     std::iter::from_fn(move || {
         let record = skim(data)?;

@@ -10,7 +10,6 @@ const BITMAP_BYTES: usize = SLOT_COUNT / 8;
 /// The offset of a corrupt record, and what is wrong with it.
 pub type Damage = (usize, &'static str);
 
-/// Verify all records, and count them.
 pub fn check(data: &[u8]) -> Result<u64, Damage> {
     let mut count = 0;
     for item in records(data) {
@@ -51,7 +50,10 @@ pub fn split_noting(
             };
             match record.body().route() {
                 Route::Slot | Route::Instance => give(slots[slot_of(record.key) as usize].into()),
-                Route::Slots(scope) => shards_in(scope, slots, shards).map_err(|what| (at, what))?.into_iter().for_each(give),
+                Route::Slots(scope) => shards_in(scope, slots, shards)
+                    .map_err(|what| (at, what))?
+                    .into_iter()
+                    .for_each(give),
                 Route::Nowhere => {}
             }
         }
@@ -70,7 +72,6 @@ pub fn split_noting(
     Ok((parts.into_iter().map(|part| part.bytes).collect(), is_spread))
 }
 
-/// The shards that own a slot of this bitmap.
 fn shards_in(scope: &[u8], slots: &[u16], shards: usize) -> Result<Vec<usize>, &'static str> {
     let named: Box<dyn Fn(usize) -> bool> = match scope.len() {
         0 => Box::new(|_| true),
@@ -90,7 +91,16 @@ mod tests {
     use crate::log::Effect;
 
     fn record<'a>(key: &'a [u8], effect: Effect, value: &'a [u8], node: u16, more: bool) -> Record<'a> {
-        Record { seq: 1, stamp: 2, epoch: 3, node, effect, more, value, ..Record::deletion(key) }
+        Record {
+            seq: 1,
+            stamp: 2,
+            epoch: 3,
+            node,
+            effect,
+            more,
+            value,
+            ..Record::deletion(key)
+        }
     }
 
     fn encoded(all: &[Record]) -> Vec<u8> {

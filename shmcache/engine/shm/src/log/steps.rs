@@ -9,15 +9,14 @@ use super::split::{split, Damage};
 use crate::slots::slot_of;
 use std::borrow::Cow;
 
-/// The records of one shard.
+/// A shard's number and its records.
 pub type Share<'a> = (usize, Cow<'a, [u8]>);
 
-/// The shard that takes all of these records as they are, if there is one.
+/// The shard that all of these records belong to, if there is one.
 pub fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
     let (mut only, mut is_open) = (None, false);
     while !data.is_empty() {
-        let record =
-            skim(data).filter(|record| matches!(record.body().route(), Route::Slot | Route::Instance))?;
+        let record = skim(data).filter(|record| matches!(record.body().route(), Route::Slot | Route::Instance))?;
         let shard = slots[slot_of(record.key) as usize] as usize;
         if *only.get_or_insert(shard) != shard {
             return None;

@@ -20,7 +20,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The reverse of `databases`.
+    /// The action on these database numbers, as `databases` lists them.
     pub fn of(numbers: &[u8]) -> Option<Action> {
         match *numbers {
             _ if numbers.iter().any(|&number| number >= databases::COUNT) => None,
@@ -57,9 +57,10 @@ pub struct Sweep {
     pub action: Action,
     /// The sweep applies to the keys with a smaller stamp.
     pub stamp: u64,
-    /// None stands for all slots.
+    /// The affected slots. None stands for all.
     pub slots: Option<SlotSet>,
-    /// The shard has all earlier writes of all of its slots, so a successor may finish the sweep without knowing `slots`.
+    /// The shard has all earlier writes of all its slots, so after a crash a new worker may finish the operation without knowing
+    /// `slots`.
     pub is_complete: bool,
 }
 
@@ -90,6 +91,11 @@ impl Sweep {
             [] => None,
             bitmap => Some(SlotSet::of(bitmap.try_into().ok()?)),
         };
-        Some(Sweep { action: Action::decode(*action)?, stamp, slots, is_complete })
+        Some(Sweep {
+            action: Action::decode(*action)?,
+            stamp,
+            slots,
+            is_complete,
+        })
     }
 }

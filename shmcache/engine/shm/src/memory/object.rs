@@ -3,28 +3,19 @@
 use crate::clock::now_ms;
 use crate::layout::PAGE_BYTES;
 use crate::system;
+use rustix::fs::{fstat, ftruncate};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Size of the object behind a descriptor, bytes.
 pub fn object_bytes(fd: BorrowedFd) -> io::Result<u64> {
-    Ok(status(fd)?.st_size as u64)
+    Ok(fstat(fd)?.st_size as u64)
 }
 
 /// It tells an object from a later one of the same name.
 pub fn object_inode(fd: BorrowedFd) -> io::Result<u64> {
-    Ok(status(fd)?.st_ino)
-}
-
-fn status(fd: BorrowedFd) -> io::Result<libc::stat> {
-    // SAFETY: `stat` is plain data that fstat fills.
-    let mut stat: libc::stat = unsafe { std::mem::zeroed() };
-    // SAFETY: a valid descriptor (borrowed) and a valid place for the answer.
-    if unsafe { libc::fstat(fd.as_raw_fd(), &mut stat) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(stat)
+    Ok(fstat(fd)?.st_ino)
 }
 
 /// Take memory for a part of an object.
@@ -52,15 +43,8 @@ const LONGEST_WAIT_MS: u64 = 1000;
 
 impl Growing {
     pub fn new(fd: BorrowedFd) -> io::Result<Growing> {
-        // SAFETY: duplicates a descriptor that the caller lends; the copy is ours.
-        let copy = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
-        if copy < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: just made, owned by nobody else.
-        let fd = unsafe { OwnedFd::from_raw_fd(copy) };
         Ok(Growing {
-            fd,
+            fd: fd.try_clone_to_owned()?,
             refused_bytes: AtomicU64::new(u64::MAX),
             refused_until_ms: AtomicU64::new(0),
             wait_ms: AtomicU64::new(0),
@@ -99,29 +83,23 @@ impl Growing {
 
 /// Set the size of an object and take memory for its first `committed` bytes.
 pub fn format_object(fd: BorrowedFd, bytes: u64, committed: u64) -> io::Result<()> {
-    // SAFETY: plain system calls on a borrowed descriptor. Emptying first makes old content zeros.
-    unsafe {
-        if libc::ftruncate(fd.as_raw_fd(), 0) != 0 || libc::ftruncate(fd.as_raw_fd(), bytes as libc::off_t) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
+    // Emptying the object first turns its old content into zeros.
+    ftruncate(fd, 0)?;
+    ftruncate(fd, bytes)?;
     Growing::new(fd)?.commit(0, committed.next_multiple_of(PAGE_BYTES).min(bytes))
 }
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+    use rustix::fs::{fcntl_add_seals, memfd_create, MemfdFlags, SealFlags};
 
     #[test]
     fn a_system_without_memory_is_left_alone_longer_each_time() {
         // An object that must not grow refuses as a full system does.
-        // SAFETY: plain system calls on a descriptor that is our own.
-        let object = unsafe {
-            let fd = libc::memfd_create(c"shmcache-test".as_ptr(), libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING);
-            assert_eq!(libc::ftruncate(fd, 1 << 20), 0);
-            assert_eq!(libc::fcntl(fd, libc::F_ADD_SEALS, libc::F_SEAL_GROW), 0);
-            OwnedFd::from_raw_fd(fd)
-        };
+        let object = memfd_create(c"shmcache-test", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).unwrap();
+        ftruncate(&object, 1 << 20).unwrap();
+        fcntl_add_seals(&object, SealFlags::GROW).unwrap();
         let growing = Growing::new(object.as_fd()).unwrap();
         let asks_system = || growing.commit(1 << 20, 1 << 20).unwrap_err().raw_os_error() != Some(libc::ENOSPC);
         for turn in 0..10 {

@@ -2,6 +2,9 @@
 
 use super::{page_bytes, Advice, Lock, Token};
 use crate::layout::PAGE_BYTES;
+use rustix::fs::FallocateFlags;
+use rustix::io::{retry_on_intr, Errno};
+use rustix::thread::{membarrier, MembarrierCommand};
 use std::fs::OpenOptions;
 use std::io;
 use std::ops::Range;
@@ -13,7 +16,7 @@ const MADV_COLLAPSE: libc::c_int = 25;
 pub fn allocate(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
     let page = page_bytes();
     if page == PAGE_BYTES {
-        return fallocate(fd, 0, bytes);
+        return fallocate(fd, bytes);
     }
     // A failed call frees the pages of its range that were never touched. So a page that another range may have taken gets its own call.
     let head_end = bytes.start.next_multiple_of(page).min(bytes.end);
@@ -22,7 +25,7 @@ pub fn allocate(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
     parts
         .into_iter()
         .filter(|part| !part.is_empty())
-        .try_for_each(|part| fallocate(fd, 0, part))
+        .try_for_each(|part| fallocate(fd, part))
 }
 
 pub fn punch(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
@@ -30,26 +33,20 @@ pub fn punch(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
     let Some(bytes) = crate::testing::zero_partial_pages(fd, bytes) else {
         return Ok(());
     };
-    fallocate(fd, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, bytes)
+    let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    Ok(retry_on_intr(|| {
+        rustix::fs::fallocate(fd, mode, bytes.start, bytes.end - bytes.start)
+    })?)
 }
 
-fn fallocate(fd: BorrowedFd, mode: libc::c_int, bytes: Range<u64>) -> io::Result<()> {
-    let (at, count) = (bytes.start as libc::off_t, (bytes.end - bytes.start) as libc::off_t);
-    loop {
-        // SAFETY: plain system calls on a borrowed descriptor.
-        let error = unsafe {
-            match mode {
-                0 => libc::posix_fallocate(fd.as_raw_fd(), at, count),
-                _ if libc::fallocate(fd.as_raw_fd(), mode, at, count) == 0 => 0,
-                _ => *libc::__errno_location(),
-            }
-        };
-        match error {
-            0 => return Ok(()),
-            libc::EINTR => continue,
-            _ => return Err(io::Error::from_raw_os_error(error)),
-        }
-    }
+/// Unlike the system call, libc's function also works on file systems that cannot preallocate.
+fn fallocate(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
+    // SAFETY: the call takes no pointer.
+    let call = || match unsafe { libc::posix_fallocate(fd.as_raw_fd(), bytes.start as _, (bytes.end - bytes.start) as _) } {
+        0 => Ok(()),
+        error => Err(Errno::from_raw_os_error(error)),
+    };
+    Ok(retry_on_intr(call)?)
 }
 
 pub fn reopen(fd: BorrowedFd) -> io::Result<OwnedFd> {
@@ -94,16 +91,11 @@ pub fn is_held(fd: BorrowedFd, at: u64) -> bool {
 }
 
 pub fn register_for_barriers() -> bool {
-    membarrier(libc::MEMBARRIER_CMD_REGISTER_GLOBAL_EXPEDITED)
+    membarrier(MembarrierCommand::RegisterGlobalExpedited).is_ok()
 }
 
 pub fn barrier() -> bool {
-    membarrier(libc::MEMBARRIER_CMD_GLOBAL_EXPEDITED)
-}
-
-fn membarrier(command: libc::c_int) -> bool {
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) == 0 }
+    membarrier(MembarrierCommand::GlobalExpedited).is_ok()
 }
 
 /// # Safety

@@ -52,8 +52,7 @@ pub fn page_bytes() -> u64 {
     if let crate::testing::Simulated::Pages(bytes) = crate::testing::simulated() {
         return bytes;
     }
-    // SAFETY: the call only asks.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
+    rustix::param::page_size() as u64
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -176,18 +175,11 @@ pub unsafe fn grow_private(old: *mut libc::c_void, old_bytes: usize, bytes: usiz
 
 /// Of the object's file system; None if it does not tell.
 pub fn free_bytes(fd: BorrowedFd) -> Option<u64> {
-    use std::os::fd::AsRawFd;
-    // SAFETY: zeros are a valid `statvfs`, and the call writes only into it.
-    let found = unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        (libc::fstatvfs(fd.as_raw_fd(), &mut found) == 0).then_some(found)
-    }?;
-    #[allow(clippy::useless_conversion)] // The counts have 32 bits on macOS.
-    (found.f_blocks > 0).then(|| u64::from(found.f_bavail).saturating_mul(found.f_frsize))
+    let found = rustix::fs::fstatvfs(fd).ok()?;
+    (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// The effective user of this process.
 pub fn user_id() -> u32 {
-    // SAFETY: it has no arguments, and cannot fail.
-    unsafe { libc::geteuid() }
+    rustix::process::geteuid().as_raw()
 }

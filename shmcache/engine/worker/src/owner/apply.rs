@@ -13,13 +13,11 @@ use shm::log::Body;
 use shm::parts::is_part_key;
 use std::collections::VecDeque;
 
-/// New slabs are prefaulted only for so many bytes of records, because fewer may leave most of a slab unused.
+/// New memory is prefaulted only for at least this many bytes of records, because fewer may leave most of it unused.
 const PREFAULT_BYTES_MIN: usize = 16 << 10;
 
-/// Why replayed records were not all applied.
 #[derive(Debug)]
 pub enum ApplyError {
-    /// The offset of a corrupt record, and what is wrong with it.
     Corrupt(usize, &'static str),
     Refused(Refused),
     /// The record only refers to a value in the sender's region.
@@ -33,7 +31,10 @@ impl std::fmt::Display for ApplyError {
         match self {
             ApplyError::Corrupt(at, what) => write!(out, "the record at byte {at} is corrupt: {what}"),
             ApplyError::Refused(refused) => write!(out, "a record cannot be applied: {refused:?}"),
-            ApplyError::Gap => write!(out, "a record changes another version of its collection: earlier records are missing"),
+            ApplyError::Gap => write!(
+                out,
+                "a record changes another version of its collection: earlier records are missing"
+            ),
             ApplyError::Reference => write!(out, "a set_ref record has no value: fetch it from its region first"),
         }
     }
@@ -89,7 +90,6 @@ impl Owner {
         Ok(effective)
     }
 
-    /// Call `replay` with each record and the offset of its end.
     #[inline]
     pub(super) fn replay_each<'a>(
         &mut self,
@@ -102,8 +102,7 @@ impl Owner {
         result
     }
 
-    /// Three batches are under way: the buckets of the newest are prefetched, then what the next one's buckets lead to, and
-    /// the oldest is replayed. Prefetches that follow each other directly overlap their page table walks.
+    /// Replay the records in small batches, prefetching the buckets of the next batch but one, and the entries of the next.
     #[inline]
     fn replay_prefetched<'a>(
         &mut self,
@@ -140,7 +139,7 @@ impl Owner {
         }
     }
 
-    /// Returns the largest stamp before this record.
+    /// Advance the shard's clock to this record's stamp, and return its previous value.
     #[inline]
     fn begin_record(&mut self, record: &Record) -> u64 {
         self.set_event(record.event);
@@ -158,7 +157,12 @@ impl Owner {
         let result = match record.body() {
             Body::Write | Body::PermitGap if !self.is_dropped_root(record) => self.replay_write(record),
             // Only the commit of a group can execute these.
-            Body::Write | Body::PermitGap | Body::Sweep(_) | Body::PatternDeletion(_) | Body::UnknownSweep(_) | Body::Libraries(_) => {
+            Body::Write
+            | Body::PermitGap
+            | Body::Sweep(_)
+            | Body::PatternDeletion(_)
+            | Body::UnknownSweep(_)
+            | Body::Libraries(_) => {
                 return Ok(self.replay_group(&[*record])? > 0);
             }
             Body::Flush(_) => {
@@ -229,7 +233,14 @@ impl Owner {
                     self.log.commit();
                 }
                 self.hold_slot(record.key);
-                self.put_entry(record.key, record.value, offset, origin, record.deadline, found.is_some() || self.keeps_tombstones())?;
+                self.put_entry(
+                    record.key,
+                    record.value,
+                    offset,
+                    origin,
+                    record.deadline,
+                    found.is_some() || self.keeps_tombstones(),
+                )?;
             }
             Effect::Delete | Effect::Expired | Effect::Evicted => match found {
                 Some(found) if self.overrules(&found, origin) => self.erase(&found, record.effect),
@@ -277,9 +288,15 @@ impl Owner {
                 _ => return Ok(false),
             },
             Effect::Splice => {
-                let Some(found) = found.filter(|found| !found.meta.is_tombstone()) else { return Ok(false) };
+                let Some(found) = found.filter(|found| !found.meta.is_tombstone()) else {
+                    return Ok(false);
+                };
                 let value = self.spliced(&found.into(), record)?;
-                return self.replay(&Record { effect: Effect::Set, value: &value, ..*record });
+                return self.replay(&Record {
+                    effect: Effect::Set,
+                    value: &value,
+                    ..*record
+                });
             }
             Effect::Changed => match found {
                 Some(found) if self.is_large_root(&found) => self.change_root(record.key, &found, origin),
@@ -321,13 +338,14 @@ impl Owner {
             place: None,
         };
         // Peers never give one origin to two values, but may store one value in two forms.
-        self.is_active_active() || entry.meta.kind_code() == record.kind as u8
-            && self.value(&entry) == record.value
-            && self.deadline(&entry) == record.deadline
+        self.is_active_active()
+            || entry.meta.kind_code() == record.kind as u8
+                && self.value(&entry) == record.value
+                && self.deadline(&entry) == record.deadline
     }
 
-    /// Whether an older record replaces this stale entry. This shard's replicas would ignore it, so a deletion is logged first.
-    /// Among active-active peers, that deletion would also remove newer writes of other peers.
+    /// Whether a full sync's record replaces a newer stale entry. A deletion is then logged first, or this shard's own replicas
+    /// would ignore the record. Peers never do this: the deletion would remove other peers' writes.
     fn overrules(&self, found: &Found, origin: Origin) -> bool {
         self.has_one_writer() && found.meta.is_stale() && self.origin_of(found) >= origin
     }
@@ -337,7 +355,10 @@ impl Owner {
     /// Replay a group atomically, or record by record if the log or /dev/shm is too small for it.
     pub(super) fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
         group.iter().for_each(|record| self.prepare_for_root(record));
-        let bytes: u64 = group.iter().map(|record| record_bytes(record.key.len(), record.value.len())).sum();
+        let bytes: u64 = group
+            .iter()
+            .map(|record| record_bytes(record.key.len(), record.value.len()))
+            .sum();
         // A large group may exceed the memory limit until it has freed what it replaces, as it did at its writer.
         let is_large = bytes > LARGE_COMMAND_BYTES;
         let credit = if is_large && self.is_within_reserve() { 2 * bytes } else { 0 };
@@ -347,11 +368,10 @@ impl Owner {
             Ok(owner.commit_group().map(|()| effective)?)
         });
         match result {
-            Err(ApplyError::Refused(Refused::GroupTooLarge | Refused::NoSpace)) if is_large && group.len() > 1 => {
-                self.together(group.iter().map(|record| record.key), |owner| {
+            Err(ApplyError::Refused(Refused::GroupTooLarge | Refused::NoSpace)) if is_large && group.len() > 1 => self
+                .together(group.iter().map(|record| record.key), |owner| {
                     group.iter().try_fold(0, |sum, record| Ok(sum + owner.replay(record)? as u64))
-                })
-            }
+                }),
             result => result,
         }
     }
@@ -360,7 +380,9 @@ impl Owner {
     pub(crate) fn replay_part(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.publish_syncs();
         let decoded = records(data).map(|item| item.map(|(record, _)| record));
-        let group: Vec<Record> = decoded.collect::<Result<_, _>>().map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
+        let group: Vec<Record> = decoded
+            .collect::<Result<_, _>>()
+            .map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
         for record in &group {
             check(record, 0, false)?;
             self.prepare_for_root(record);
@@ -370,7 +392,7 @@ impl Owner {
         result
     }
 
-    /// `is_complete` goes into the group's `Sweep`, if it has one.
+    /// Add records to the open atomic group. If one is a FLUSHDB or SWAPDB, it gets `is_complete`.
     fn replay_into_group(&mut self, group: &[Record], is_complete: bool) -> Result<u64, ApplyError> {
         let mut effective = 0;
         for coming in group.chunks(PREFETCHED) {
@@ -386,7 +408,9 @@ impl Owner {
                     Body::Libraries(libraries) => self.replay_libraries(record, libraries)?,
                     _ if self.comes_too_late(record) => {}
                     Body::Notice(write) => self.replay_notice(&write),
-                    Body::Write | Body::PermitGap | Body::CollectionTombstone(_) => effective += self.replay_in_group(record)? as u64,
+                    Body::Write | Body::PermitGap | Body::CollectionTombstone(_) => {
+                        effective += self.replay_in_group(record)? as u64
+                    }
                     Body::Flush(_) => unreachable!("refused by `check`"),
                 }
                 self.adopt_announced(record);
@@ -400,7 +424,10 @@ impl Owner {
         // A group may have several records of one key, and this shard logs each of them.
         self.next_unit();
         let hash = self.index.hash(record.key);
-        let (pending, found) = (self.pending_write(hash, record.key), self.index.find(&self.map, hash, record.key));
+        let (pending, found) = (
+            self.pending_write(hash, record.key),
+            self.index.find(&self.map, hash, record.key),
+        );
         match (&pending, &found) {
             (None, found) if self.ignores(record, found.as_ref()) => return Ok(false),
             (Some(pending), _) if pending.origin >= origin => return Ok(false),
@@ -476,9 +503,9 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
         return Err(ApplyError::Corrupt(at, "its stamp is thousands of years ahead"));
     }
     match record.effect {
-        Effect::Set if record.kind != Kind::String && !record.kind.is_collection() && !is_part_key(record.key) => {
-            Err(ApplyError::Corrupt(at, "its value belongs to a collection, but its key is no subkey"))
-        }
+        Effect::Set if record.kind != Kind::String && !record.kind.is_collection() && !is_part_key(record.key) => Err(
+            ApplyError::Corrupt(at, "its value belongs to a collection, but its key is no subkey"),
+        ),
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
         Effect::Patch if record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
         Effect::Splice if !record.kind.is_collection() => Err(ApplyError::Corrupt(at, "it changes no collection")),

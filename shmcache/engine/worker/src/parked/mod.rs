@@ -22,7 +22,7 @@ use protocol::lines::header;
 use protocol::reply::Sink;
 use protocol::results::error_code;
 use protocol::table::Command;
-use protocol::{resolve, Args, Fail, DEMOTED};
+use protocol::{resolve, Args, Fail, Reason, DEMOTED};
 use request::{Request, Want};
 use shm::claims::ShardSet;
 use shm::slots::SlotSet;
@@ -221,8 +221,12 @@ impl Owner {
 
     /// The shard has become a replica: end the commands that write.
     pub fn unblock_writers(&mut self) {
-        self.parked
-            .fail_where(|waiter| waiter.request.writes.then(|| Fail::new("UNBLOCKED", DEMOTED)));
+        self.parked.fail_where(|waiter| {
+            waiter
+                .request
+                .writes
+                .then(|| Fail::new("UNBLOCKED", DEMOTED).because(Reason::Demoted))
+        });
     }
 
     /// The node has lost slots: end the commands that have a key in one.

@@ -31,7 +31,7 @@ impl From<Trouble> for Fail {
     fn from(trouble: Trouble) -> Fail {
         match trouble {
             Trouble::Fail(fail) => fail,
-            _ => Fail::err("Bad data format"),
+            _ => Fail::err("Bad data format").because(protocol::Reason::BadPayload),
         }
     }
 }

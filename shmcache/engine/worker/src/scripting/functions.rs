@@ -207,7 +207,7 @@ impl Functions {
     fn load(&mut self, runtime: &mut Runtime, text: &[u8], replaces: bool) -> Result<String, Fail> {
         let (name, code) = shebang::of_library(text)?;
         if self.remove(runtime, &name).is_some() && !replaces {
-            return Err(Fail::err(format!("Library '{name}' already exists")));
+            return Err(Fail::err(format!("Library '{name}' already exists")).because(Reason::LibraryExists));
         }
         let bytes: usize = self.libraries.values().map(|library| library.text.len()).sum();
         if self.libraries.len() >= LIBRARIES_MAX || bytes + text.len() > LIBRARIES_BYTES_MAX {
@@ -320,7 +320,7 @@ impl Functions {
         for text in &texts {
             let (name, _) = shebang::of_library(text)?;
             if !is(policy, "REPLACE") && self.libraries.contains_key(&name) {
-                return Err(Fail::err(format!("Library {name} already exists")));
+                return Err(Fail::err(format!("Library {name} already exists")).because(Reason::LibraryExists));
             }
             self.load(runtime, text, true)?;
         }

@@ -7,7 +7,7 @@ use super::stdlib::cmsgpack::{count_keys, read, write_map, Item};
 use super::{is_retried, lossy};
 use protocol::reply::{ReplyRoom, Sink};
 use protocol::reply_types::Reply;
-use protocol::{Fail, REPLY_TOO_LARGE, WRONG_SET};
+use protocol::{Fail, Refused, WRONG_SET};
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;
@@ -127,7 +127,6 @@ pub fn write_result(lua: &Lua, room: ReplyRoom, out: &mut Vec<u8>) -> Result<(),
         out,
     }
     .value(1)
-    .map_err(Fail::err)
 }
 
 struct Writer<'a> {
@@ -142,7 +141,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Writes the value on top, and pops it.
-    fn value(&mut self, depth: usize) -> Result<(), &'static str> {
+    fn value(&mut self, depth: usize) -> Result<(), Fail> {
         let (lua, top) = (self.lua, self.lua.top());
         match lua.kind(top) {
             _ if depth > RESULT_DEPTH_MAX => self.cut_cycle()?,
@@ -162,29 +161,29 @@ impl Writer<'_> {
         lua.set_top(top - 1);
         self.values += 1;
         if self.out.len() - self.start > self.room.0 {
-            return Err(REPLY_TOO_LARGE);
+            return Err(Refused::ReplyTooLarge.into());
         }
         if self.values > RESULT_VALUES_MAX || !lua.allows_output(self.out.len() - self.start) {
-            return Err(TOO_LARGE);
+            return Err(Fail::err(TOO_LARGE));
         }
         Ok(())
     }
 
     /// Ends a table that contains itself with an error, as Redis does. Other results are not cut, because that would lose data.
     #[cold]
-    fn cut_cycle(&mut self) -> Result<(), &'static str> {
+    fn cut_cycle(&mut self) -> Result<(), Fail> {
         // The enclosing tables are on the stack.
         let lua = self.lua;
         let is_repeated = |at| lua.kind(at) == Type::Table && (1..at).any(|outer| lua.is_same(outer, at) != 0);
         if !self.is_cyclic && !(1..=lua.top()).any(is_repeated) {
-            return Err("reached lua stack limit: a result can have 100 levels");
+            return Err(Fail::err("reached lua stack limit: a result can have 100 levels"));
         }
         self.is_cyclic = true;
         self.out.error("ERR", "reached lua stack limit");
         Ok(())
     }
 
-    fn table(&mut self, table: i32, depth: usize) -> Result<(), &'static str> {
+    fn table(&mut self, table: i32, depth: usize) -> Result<(), Fail> {
         let (lua, field) = (self.lua, table + 1);
         let has = |name: &str, kind: Type| {
             lua.set_top(table);

@@ -1,18 +1,17 @@
-//! What INFO says of all connections. The totals follow each connection, so reading them visits none.
+//! Totals of all connections, for INFO. Each connection keeps them up to date, so reading them visits no connection.
 
 use super::{Connection, Wait};
 use crate::port::{lock, Context, Io, Map, Thread};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 
-/// So that threads seldom wait for each other.
+/// A `KeyCounts` has this many locks, so that threads seldom wait for each other.
 const STRIPES: usize = 32;
 
 /// Counts distinct keys of all threads, by their hashes.
 #[derive(Default)]
 pub struct KeyCounts {
     hasher: RandomState,
-    /// How often each key was added.
     stripes: [Mutex<Map<usize>>; STRIPES],
 }
 
@@ -41,28 +40,27 @@ impl KeyCounts {
     }
 }
 
-/// Bytes in buffers and transactions; subscribed, watching and blocked clients.
+/// The bytes in buffers and transactions, then the numbers of subscribed, watching and blocked clients.
 type Sums = [usize; 4];
 
-/// What the totals have of one connection.
+/// What one connection has added to the totals.
 #[derive(Default)]
 pub(in crate::port) struct Share {
     sums: Sums,
-    /// Shard and frame of its parked command, and the hashes of that command's keys.
+    /// The shard and frame number of the connection's blocked command.
     parked: Option<(u16, u64)>,
     awaited: Vec<u64>,
 }
 
-/// Of one thread.
 #[derive(Default)]
 pub(in crate::port) struct Census {
     sums: Sums,
-    /// The largest input and output since the last sweep, and between the two last ones.
+    /// The largest input and output in the current second, and in the one before.
     peaks: [[usize; 2]; 2],
 }
 
 impl Census {
-    /// A sweep begins, which counts each connection again.
+    /// Call this once a second, before counting each connection again.
     pub fn age_peaks(&mut self) {
         self.peaks = [[0; 2], self.peaks[0]];
     }
@@ -73,7 +71,7 @@ impl Connection {
     #[inline]
     pub(in crate::port) fn recount(&mut self, cx: &mut Context) {
         let (input, output) = (self.input.rest().len(), self.output.rest().len());
-        let queued = self.transaction.as_ref().map_or(0, |queued| queued.requests.len());
+        let queued = self.exec.queued().map_or(0, |queued| queued.requests.len());
         let sums = [
             input + output + queued,
             self.is_subscribed().into(),
@@ -91,7 +89,6 @@ impl Connection {
         }
     }
 
-    /// The connection ends.
     pub(in crate::port) fn uncount(&mut self, cx: &mut Context) {
         self.set_share(cx, Sums::default(), None);
     }
@@ -116,7 +113,7 @@ pub fn totals(threads: &[Arc<Thread>]) -> Vec<usize> {
         let (census, changes) = (&cx.census, &cx.changes);
         let own = [connections.len()].into_iter().chain(census.sums).chain(changes.totals());
         sums.iter_mut().zip(own).for_each(|(sum, count)| *sum += count);
-        // A thread without connections does not sweep.
+        // A thread without connections does not age its peaks.
         if !connections.is_empty() {
             peaks = std::array::from_fn(|at| peaks[at].max(census.peaks[0][at]).max(census.peaks[1][at]));
         }

@@ -1,7 +1,7 @@
 //! Turning a worker's answer to a unit into its reply, or into a failure that `waves.rs` repeats.
 
 use super::{Failure, Known};
-use crate::port::connection::{Connection, Verdict};
+use crate::port::connection::{Connection, Exec, Verdict};
 use crate::port::results::write;
 use crate::port::transactions::Step;
 use crate::port::units::{Form, Kind, State};
@@ -12,14 +12,15 @@ use protocol::reply::Sink;
 use protocol::reply_types::PLAIN;
 use protocol::resp::RespSink;
 use protocol::results::{Malformed, Results, Value};
-use protocol::WRONG_SET;
+use protocol::{Reason, WRONG_SET};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A parked command that is answered this quickly has hardly waited.
+/// If a blocking command is answered this quickly, the client's next one is first tried without blocking.
 const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
 
 impl Connection {
-    /// A shard has answered a unit. `took`: how long its frame was in flight.
+    /// Handle a shard's answer to the queued command or transaction number `at`, which was in flight for `took`.
     #[inline]
     pub(in crate::port) fn take_answer(
         &mut self,
@@ -33,7 +34,7 @@ impl Connection {
             results.skip(1)?;
         }
         let unit = &mut self.queue.units[at];
-        let is_unblocked = unit.kind == Kind::Blocking && matches!(self.verdict, Some(Verdict::Nil | Verdict::Unblocked));
+        let is_unblocked = unit.kind == Kind::Blocking && matches!(self.blocked.verdict, Some(Verdict::Nil | Verdict::Unblocked));
         if is_unblocked && matches!(results.error(), Some(("UNAVAILABLE", _))) {
             // The last try after CLIENT UNBLOCK is not worth a wait.
             results = Results(b"\xc0");
@@ -41,9 +42,8 @@ impl Connection {
         let is_empty = unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0);
         unit.has_waited |= is_empty;
         if is_parked {
-            self.parks_at_once = took > PARKED_BRIEFLY;
+            self.blocked.parks_at_once = took > PARKED_BRIEFLY;
         }
-        let is_demoted = |message: &str| is_parked && message.starts_with("force unblock");
         match results.error() {
             Some(("WIDER", _)) => {
                 unit.reach = Reach::Several(0);
@@ -52,38 +52,28 @@ impl Connection {
             }
             Some(("MOVED" | "UNAVAILABLE", _)) => {
                 // A parked command keeps its place while its shards are claimed, and a try does not.
-                self.parks_at_once |= unit.kind == Kind::Blocking && self.verdict.is_none();
+                self.blocked.parks_at_once |= unit.kind == Kind::Blocking && self.blocked.verdict.is_none();
                 unit.state = State::Failed(Failure::NotExecuted);
             }
-            // Python makes it MOVED. A script may have written before it returned this error.
+            // Python turns this error into MOVED, except for a script, which may have written before it failed.
             Some(("READONLY", _)) if cx.options.redirects.is_some() && (unit.scripts == 0 || unit.kind != Kind::Command) => {
                 unit.state = State::Failed(Failure::NotExecuted);
             }
             Some((WRONG_SET, message)) if cx.options.redirects.is_some() => {
                 unit.state = State::Failed(Failure::refused(WRONG_SET, message))
             }
-            Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
+            Some(_) if is_parked && results.reason() == Some(Reason::Demoted) => self.recall(at),
             _ if is_empty && (cx.is_draining || self.has_ended) => unit.state = State::Unsent,
-            // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
-            _ if is_empty
-                && is_parked
-                && self.verdict.is_some()
-                && matches!(unit.reach, Reach::Several(_))
-                && self.verdict != Some(Verdict::Recalled) =>
-            {
-                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, false);
-            }
-            _ if is_empty && !is_parked && self.verdict.is_none() => {
-                (unit.state, unit.tries, self.parks_at_once) = (State::Unsent, 0, true);
-            }
-            _ if is_empty && self.verdict == Some(Verdict::Recalled) => self.recall(at),
-            _ if is_empty && self.verdict == Some(Verdict::Unblocked) => {
-                self.complete(at, |out| {
+            _ if is_empty => match self.blocked.after_nothing(is_parked, matches!(unit.reach, Reach::Several(_))) {
+                None => (unit.state, unit.tries) = (State::Unsent, 0),
+                Some(Verdict::Nil) => self.take_results(cx, at, &mut results)?,
+                Some(Verdict::Unblocked) => self.complete(at, |out| {
                     cx.counts
                         .errors
                         .write("UNBLOCKED", "client unblocked via CLIENT UNBLOCK", out)
-                });
-            }
+                }),
+                Some(Verdict::Recalled) => self.recall(at),
+            },
             _ => self.take_results(cx, at, &mut results)?,
         }
         if is_parked {
@@ -93,7 +83,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The last unit is a transaction without any command for the shards.
+    /// Answer the EXEC that was just queued, which has no command for the shards.
     pub(in crate::port) fn take_local_exec(&mut self, cx: &mut Context) {
         self.take_results(cx, self.queue.units.len() - 1, &mut Results(b"\xa2OK"))
             .expect("that is the result of MULTI");
@@ -111,7 +101,7 @@ impl Connection {
         let unit = &self.queue.units[at];
         let (forms, is_exec) = (unit.forms.clone(), unit.kind == Kind::Transaction { is_exec: true });
         let is_reply = |form: &&Form| matches!(form, Form::Reply(..) | Form::Told(_) | Form::Replayed(_));
-        let mut sink = RespSink::behind(std::mem::take(&mut self.queue.replies), self.resp3);
+        let mut sink = RespSink::behind(std::mem::take(&mut self.queue.replies), self.session.resp3);
         let start = sink.out.len();
         if let (Kind::Transaction { .. }, Some((code, message))) = (unit.kind, results.error()) {
             // Nothing was done, so the port's own commands in it do not run either.
@@ -128,20 +118,21 @@ impl Connection {
             if is_exec {
                 sink.array(self.queue.forms[forms.clone()].iter().filter(is_reply).count());
             }
-            // `is_in_exec` may be of a later transaction, which was answered first.
-            let (mut from, mut replays) = (start, false);
+            let (mut from, mut steps) = (start, VecDeque::new());
             for form in forms {
                 if let Form::Replayed(request) = &mut self.queue.forms[form] {
-                    self.replay
-                        .extend([Step::Reply(sink.out.split_off(from)), Step::Command(std::mem::take(request))]);
-                    (replays, from) = (true, sink.out.len());
+                    steps.extend([Step::Reply(sink.out.split_off(from)), Step::Command(std::mem::take(request))]);
+                    from = sink.out.len();
                 } else {
                     self.take_result(cx, form, results, &mut sink)?;
                 }
             }
-            if replays {
-                (self.is_in_exec, self.is_exec_silent) = (true, self.queue.units[at].is_silent);
-                self.replay.push_back(Step::Reply(sink.out.split_off(from)));
+            if !steps.is_empty() {
+                steps.push_back(Step::Reply(sink.out.split_off(from)));
+                self.exec = Exec::Replaying {
+                    steps,
+                    is_silent: self.queue.units[at].is_silent,
+                };
             }
         }
         if self.queue.units[at].is_silent {
@@ -200,7 +191,7 @@ impl Connection {
     }
 }
 
-/// Show monitors what a script has called. Returns whether it has read anything.
+/// Show monitors the commands that a script has called. Returns whether any of them read a key.
 fn take_calls(cx: &mut Context, results: &mut Results) -> Result<bool, Malformed> {
     let mut has_read = false;
     for _ in 0..results.array()? {

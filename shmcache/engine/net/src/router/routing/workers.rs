@@ -166,11 +166,13 @@ impl<O: Outlet> Routing<O> {
                     "OUTCOMEUNKNOWN",
                     "a worker of the primary has exited; the write may or may not have been executed",
                 )
+                .because(protocol::Reason::WorkerExited)
             } else if is_token(&route.client) {
                 Fail::new(
                     "OUTCOMEUNKNOWN",
                     "the worker has exited; the request may or may not have been executed",
                 )
+                .because(protocol::Reason::WorkerExited)
             } else {
                 continue;
             };

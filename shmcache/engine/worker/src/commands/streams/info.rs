@@ -19,7 +19,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let Some(word) = subcommand("XINFO", FORMS, args, out)? else {
         return Ok(());
     };
-    let large = stream(owner, args[2])?.ok_or_else(|| Fail::err("no such key"))?;
+    let large = stream(owner, args[2])?.ok_or_else(|| Fail::err("no such key").because(protocol::Reason::NoKey))?;
     match word {
         "groups" => {
             let names = owner.groups(&large);

@@ -66,12 +66,6 @@ impl GroupAdmission {
 }
 
 impl Owner {
-    /// Open a group for MULTI: any refusal for memory discards it.
-    pub fn open_transaction(&mut self) {
-        self.open_group();
-        self.note_transaction();
-    }
-
     /// The open group's current unit is a MULTI.
     pub(crate) fn note_transaction(&mut self) {
         if let Some(group) = &mut self.group {

@@ -60,7 +60,7 @@ impl Default for CompactLimits {
 }
 
 /// What an option may set them to at most: a compact collection is written anew with every change, and its elements may have to become parts.
-const COMPACT_ENTRIES_MAX: usize = 65_536;
+pub const COMPACT_ENTRIES_MAX: usize = 65_536;
 const COMPACT_BYTES_MAX: usize = MAX_NAME_BYTES;
 
 impl CompactLimits {

@@ -1,9 +1,9 @@
 //! The state of the running command.
 
 mod aside;
-pub mod prefetching;
 pub(super) mod needed;
 mod operands;
+pub mod prefetching;
 
 use super::Owner;
 use protocol::reply::ReplyRoom;

@@ -142,7 +142,14 @@ impl Owner {
     fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
         if let Some(mark) = mark {
             self.note_stamp(mark.stamp);
-            self.stage_body(&Body::Mark(&mark.value), Origin { stamp: mark.stamp, node: mark.node }, more);
+            self.stage_body(
+                &Body::Mark(&mark.value),
+                Origin {
+                    stamp: mark.stamp,
+                    node: mark.node,
+                },
+                more,
+            );
         }
     }
 

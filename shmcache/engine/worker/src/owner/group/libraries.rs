@@ -130,7 +130,14 @@ impl Owner {
         // Point-in-time recovery must not take a statement for older than the records before it.
         let stamp = found.stated_ms.map_or(record.stamp, |_| self.last_stamp);
         let stated_ms = found.stated_ms.map(|time| if time == 0 { now_ms() } else { time });
-        self.prepare_libraries(found.packed, Origin { stamp, node: record.node }, stated_ms)
+        self.prepare_libraries(
+            found.packed,
+            Origin {
+                stamp,
+                node: record.node,
+            },
+            stated_ms,
+        )
         .map_err(|_| Refused::NoSpace)
     }
 
@@ -139,7 +146,11 @@ impl Owner {
     pub(in crate::owner) fn stage_libraries(&mut self, more: bool) {
         if let Some(change) = self.libraries.change.take() {
             let (packed, stated_ms) = (&change.packed, change.stated_ms);
-            self.stage_body(&Body::Libraries(libraries::Libraries { packed, stated_ms }), change.origin, more);
+            self.stage_body(
+                &Body::Libraries(libraries::Libraries { packed, stated_ms }),
+                change.origin,
+                more,
+            );
             self.libraries.change = Some(change);
         }
     }

@@ -202,7 +202,8 @@ impl Owner {
             return;
         }
         for bucket in 0..buckets {
-            self.index.prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
+            self.index
+                .prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
             self.index.for_each(&self.map, bucket, |_, word| {
                 let (offset, key) = (word.offset(), self.key_at(word.offset()));
                 let meta = self.map.meta(offset);

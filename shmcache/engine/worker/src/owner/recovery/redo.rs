@@ -16,12 +16,17 @@ impl Owner {
             Body::Sweep(sweep) => self.note_sweep(Some(&sweep)),
             Body::Libraries(libraries) => self.note_libraries(libraries.packed),
             // A pattern deletion changes no data here, so it is redone as the deletion that stores it.
-            Body::Write | Body::Flush(_) | Body::CollectionTombstone(_) | Body::PermitGap | Body::PatternDeletion(_) | Body::UnknownSweep(_) => self.redo_effect(record)?,
+            Body::Write
+            | Body::Flush(_)
+            | Body::CollectionTombstone(_)
+            | Body::PermitGap
+            | Body::PatternDeletion(_)
+            | Body::UnknownSweep(_) => self.redo_effect(record)?,
         }
         Ok(())
     }
 
-    /// The record was checked when it was logged, so it is applied unless the entry is as new.
+    /// After a crash, apply a record that was logged but perhaps not applied, unless the key is already as new.
     fn redo_effect(&mut self, record: &Record) -> Result<(), OwnError> {
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
         let origin = record.origin();
@@ -89,8 +94,15 @@ impl Owner {
             Effect::Patch if newer && found.is_some() => self.redo_patch(record).map_err(refused)?,
             Effect::Splice => {
                 // The key is missing if a later record of the group has deleted it.
-                if let Some(value) = found.filter(|_| newer).and_then(|found| self.spliced(&found.into(), record).ok()) {
-                    self.redo(&Record { effect: Effect::Set, value: &value, ..*record })?;
+                if let Some(value) = found
+                    .filter(|_| newer)
+                    .and_then(|found| self.spliced(&found.into(), record).ok())
+                {
+                    self.redo(&Record {
+                        effect: Effect::Set,
+                        value: &value,
+                        ..*record
+                    })?;
                 }
             }
             Effect::Set | Effect::SetRef | Effect::Patch => {}

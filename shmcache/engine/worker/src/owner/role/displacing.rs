@@ -11,21 +11,21 @@ use protocol::Refused;
 use shm::layout::*;
 use shm::slots::SlotSet;
 
-/// One search for stale entries visits so many buckets, unless a record was refused for lack of memory.
+/// A search for stale entries visits this many buckets, unless a record is waiting for the memory.
 const SLICE_BUCKETS: u64 = 64;
 
 pub(super) struct Displacing {
-    /// The slots in the sync. Others may have stale flags of a sync that a promotion has ended.
+    /// The slots of the running full sync. Stale flags in other slots are left from an aborted one.
     slots: SlotSet,
-    /// Above this use, stale entries are dropped. It is the larger of the shard's limit and its use when the sync began.
+    /// Stale entries are deleted while memory use exceeds this: the shard's limit, or its higher use when the sync began.
     ceiling_bytes: u64,
     stage: Stage,
-    /// Where the search goes on, and whether it has dropped anything since bucket 0.
+    /// The next bucket to search for stale entries.
     bucket: u64,
     has_dropped: bool,
 }
 
-/// What is left to drop. A round over all buckets that finds nothing begins the next stage.
+/// Which stale entries are deleted to make room. A pass over all buckets that finds none begins the next stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Keys,
@@ -34,7 +34,7 @@ enum Stage {
 }
 
 impl Owner {
-    /// Allow the dropping of stale entries in these slots.
+    /// Allow stale entries in these slots to be deleted early, to make room for the full sync.
     pub(super) fn begin_displacing(&mut self, scope: &[u8]) {
         if !self.is_replica() {
             return;
@@ -57,7 +57,6 @@ impl Owner {
         self.role.displacing.is_some()
     }
 
-    /// These slots have no stale entries any more.
     pub(super) fn end_displacing(&mut self, scope: &[u8]) {
         if let Some(displacing) = &mut self.role.displacing {
             displacing.slots = displacing.slots.without(&SlotSet::of_scope(scope));
@@ -94,7 +93,7 @@ impl Owner {
         }
     }
 
-    /// One slice of housekeeping on a full /dev/shm: another shard may need the memory. False if there is nothing to do.
+    /// If /dev/shm is full, delete some stale entries, since another shard may need the memory. Returns whether more can go.
     pub(in crate::owner) fn drop_stale_for_others(&mut self) -> bool {
         let has_stale = self
             .role
@@ -104,7 +103,8 @@ impl Owner {
         has_stale && self.map.lacks(SLAB_BYTES) && self.drop_stale(0, Stage::SubkeysOfCurrentRoots, SLICE_BUCKETS)
     }
 
-    /// Search up to `buckets` until the shard uses at most `goal_bytes`. False if nothing more may go.
+    /// Delete stale entries until the shard uses `goal_bytes`, `buckets` are visited, or stage `last` has ended. Returns false in
+    /// the last case.
     #[cold]
     fn drop_stale(&mut self, goal_bytes: u64, last: Stage, buckets: u64) -> bool {
         // The roots of a collection are not known before the walk after an attach has ended.
@@ -139,7 +139,6 @@ impl Owner {
         has_more
     }
 
-    /// Drop a stale entry if this stage allows it. Returns whether it did.
     fn drop_word(&mut self, bucket: u64, word: IndexWord, stage: Stage) -> bool {
         let Some(found) = self.found_word(bucket, word) else {
             return false;

@@ -18,16 +18,16 @@ use shm::log::Effect;
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// How long a shard waits before it looks again for the values that a pattern only hides.
+/// A pattern that hides values without deleting them is freed when they are gone. The shard checks that this often.
 const RESCAN_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    /// It joins the first scan that begins at or after this time.
+    /// The pattern joins the first scan that begins at or after this time.
     Waiting { until_ms: u64 },
-    /// The scan has found no version that it only hides.
+    /// The running scan has found no value yet that the pattern must still hide.
     Scanning,
-    /// It covers nothing in this shard, but may in others.
+    /// The pattern matches nothing in this shard any more, but may in others.
     Finished,
 }
 
@@ -40,12 +40,12 @@ struct Pattern {
 #[derive(Default)]
 pub(super) struct FailedPatterns {
     patterns: Vec<Pattern>,
-    /// The next bucket of the scan.
     cursor: u64,
 }
 
 impl Owner {
-    /// Elsewhere a covered version may still arrive from another host, or be read there, so a pattern has to stay.
+    /// Whether this shard may execute and free patterns. At a replica, peer or partial node, a matching old value may still
+    /// arrive.
     fn settles_patterns(&self) -> bool {
         self.removes_keys() && !self.is_active_active() && self.serves_all_slots()
     }
@@ -80,7 +80,7 @@ impl Owner {
         has_type && !found.meta.is_part() && !has_prefix(key) && mark.covers(key, self.map.stamp(found.offset)) && !is_spared()
     }
 
-    /// Delete this entry if a failed call would have deleted it, and say whether it did.
+    /// Delete this entry if a `clear` or `delete_matching` that failed in an outage covers it. Returns whether it did.
     #[inline]
     pub(in crate::owner) fn erase_if_outdated(&mut self, found: &Found) -> bool {
         !self.invalidations.failed.patterns.is_empty() && self.erase_if_covered(found)
@@ -102,7 +102,7 @@ impl Owner {
         erases
     }
 
-    /// One slice of the scan. True if more is to be done at once.
+    /// Scan the index for keys that match failed deletions, for up to `budget`. Returns whether more work is due at once.
     pub(in crate::owner) fn scan_for_patterns(&mut self, budget: Duration) -> bool {
         if self.invalidations.failed.patterns.is_empty() || self.is_mid_transaction() {
             return false;
@@ -146,7 +146,7 @@ impl Owner {
 }
 
 impl FailedPatterns {
-    /// False if no pattern is due for a scan.
+    /// Begin a scan for the patterns that are due, unless one runs. Returns whether a scan runs now.
     fn begin_or_continue(&mut self, now_ms: u64) -> bool {
         let is_scanning = |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.progress == Progress::Scanning);
         if !is_scanning(&self.patterns) {

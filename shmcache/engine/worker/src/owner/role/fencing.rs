@@ -11,26 +11,26 @@ use shm::memory::Pages;
 use shm::served::{LEASE_EPOCH_AT, LEASE_UNTIL_AT};
 use shm::slots::{slot_of, SlotSet};
 
-/// The epoch of a shard that is in no cluster.
+/// The lease epoch of a shard outside a cluster, which may always write.
 const UNFENCED: u64 = 1;
-/// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.
+/// After a failover or slot move, semaphore permits are granted only to their former holders for this long.
 const RECLAIM_US: u64 = 2_000_000;
 
 #[derive(Default)]
 pub(super) struct Fence {
-    /// The clock at the latest exact check.
+    /// When `lease_epoch` last read the clock.
     checked_us: u64,
-    /// The lease had ended at the latest check. This does not change within a batch.
+    /// The primary lease had expired at the latest check. This does not change within a batch.
     pub is_closed: bool,
-    /// The epoch at the latest check; 0 if the shard was fenced.
+    /// The primary lease's epoch at the latest check; 0 if it had expired.
     epoch: u64,
-    /// When the shard last resumed writing.
     resumed_us: u64,
     /// Slots that the node has lately begun to serve, and when it gained the last of them.
     gained: Option<(SlotSet, u64)>,
     /// The shard's last stamp before it resumed writing or gained slots.
     stamp_before: u64,
-    /// The log's head and the last stamp after the latest `raise_stamp`, and the stamp of the last record then.
+    /// `raise_stamp` leaves the new log head and `last_stamp` here, and the previous `logged_stamp`, which holds until the next
+    /// write.
     unraised: Option<((u64, u64), u64)>,
 }
 
@@ -58,7 +58,7 @@ impl Fence {
         epoch
     }
 
-    /// A promotion has several steps, and the writes between them are this shard's own.
+    /// Set `stamp_before`, unless the shard has just resumed: a promotion calls this several times.
     #[cold]
     fn note_resumption(&mut self, last_stamp: u64, now_us: u64) {
         if now_us >= self.resumed_us + RECLAIM_US {
@@ -66,7 +66,7 @@ impl Fence {
         }
     }
 
-    /// The shard leaves replica mode. A paused primary is in that mode, and keeps its lease.
+    /// Note that the shard takes writes again, after it was a replica or a paused primary.
     pub fn note_promotion(&mut self, last_stamp: u64) {
         self.stamp_before = last_stamp;
         self.resumed_us = boot_us();
@@ -82,7 +82,7 @@ impl Owner {
             .epoch_at(self.slots.cluster_region(), self.last_stamp, |_| boot_us())
     }
 
-    /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
+    /// As `lease_epoch`, without reading the clock. That suffices before a batch, because `lease_epoch` is checked after it.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
         self.role
@@ -97,21 +97,20 @@ impl Owner {
         self.role.fence.unraised = Some(((self.log.head(), self.last_stamp), before));
     }
 
-    /// At least the stamp of the last record. An election raises `last_stamp` to the present.
+    /// The stamp of the last log record, or a later one. Unlike `last_stamp`, it ignores `raise_stamp`.
     pub(super) fn logged_stamp(&self) -> u64 {
         let now = (self.log.head(), self.last_stamp);
         let unraised = self.role.fence.unraised.filter(|&(then, _)| then == now);
         unraised.map_or(self.last_stamp, |(_, stamp)| stamp)
     }
 
-    /// A new worker knows none of its predecessor's permits.
+    /// Give clients time to reclaim their semaphore permits, which a new worker does not know.
     pub fn await_permit_holders(&mut self) {
         self.role.fence.resumed_us = boot_us();
     }
 
-    /// Before a new permit: log a record if it may take the place of a permit that was not released.
-    ///
-    /// Successors then know from the last stamp until when other holders may have had permits.
+    /// Log a record before granting a semaphore permit that may replace a lost one. The log's last stamp then tells later workers
+    /// until when a permit may have changed its holder.
     pub fn log_permit_gap(&mut self, key: &[u8]) {
         if !self.leases.has_permit_gap {
             return;
@@ -127,14 +126,12 @@ impl Owner {
         self.applied();
     }
 
-    /// If a permit was renewed within this time, no predecessor has given it to another holder.
-    ///
-    /// The worker that renewed it waited for `hold_ms`, and any later one for `RECLAIM_US`.
+    /// A semaphore permit that was renewed within this time cannot have gone to another holder: its worker waited for `hold_ms`,
+    /// and any later one for `RECLAIM_US`.
     pub fn renewal_age_ms_max(&self, hold_ms: u64) -> u64 {
         (self.now_ms + hold_ms.min(RECLAIM_US / 1000)).saturating_sub((self.role.fence.stamp_before >> 16) + 2)
     }
 
-    /// The node has begun to serve these slots.
     pub(in crate::owner) fn note_gained_slots(&mut self, slots: &SlotSet) {
         let now_us = boot_us();
         self.role.fence.note_resumption(self.last_stamp, now_us);
@@ -143,7 +140,7 @@ impl Owner {
         self.role.fence.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
     }
 
-    /// The time that is left for holders to reclaim permits of a key which this shard does not know.
+    /// How much longer clients may reclaim this semaphore's permits after a failover or slot move.
     pub fn reclaim_ms(&self, key: &[u8]) -> Option<u64> {
         let gained = self.role.fence.gained.as_ref().filter(|(slots, _)| slots.has(slot_of(key)));
         let since_us = self.role.fence.resumed_us.max(gained.map_or(0, |(_, at_us)| *at_us));
@@ -154,7 +151,7 @@ impl Owner {
         (left_us > 0).then(|| left_us.div_ceil(1000))
     }
 
-    /// The shard takes part in a batch that another shard has admitted.
+    /// Skip the lease check for a cross-shard batch, because its coordinating shard has made it.
     pub fn admit_part(&mut self) {
         self.role.fence.is_closed = false;
     }

@@ -5,7 +5,6 @@ use crate::owner::Owner;
 use shm::layout::header;
 
 impl Owner {
-    /// The token of the import that holds the lock; 0 if there is none.
     #[inline]
     pub fn import_lock(&self) -> u64 {
         self.role.import_lock
@@ -21,7 +20,7 @@ impl Owner {
         }
     }
 
-    /// Keys and fields whose expiry time is not after this one have expired.
+    /// The time against which TTLs are checked.
     #[inline]
     pub fn expiry_ms(&self) -> u64 {
         if self.role.import_lock | self.swapped_before == 0 {

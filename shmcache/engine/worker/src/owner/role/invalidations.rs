@@ -13,25 +13,25 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-/// How often marks that have stayed are examined again.
+/// How often the worker tries again to execute the invalidation marks that remain.
 const REVIEW_MS: u64 = 5000;
 const SET: u8 = event("set");
 
 #[derive(Default)]
 pub(in crate::owner) struct Invalidations {
     pub(super) region: Option<Arc<Caches>>,
-    /// The region's descriptor, with which a new mark allocates memory.
+    /// The caches region's descriptor, which is needed to allocate memory for a mark.
     fd: Option<OwnedFd>,
-    /// The region's count of changes for this shard, when it was last read.
+    /// The caches region's counter of new marks for this shard, as last read.
     changes: u64,
-    /// Some marks have not been examined while this shard could write.
+    /// Invalidation marks are waiting until this shard may delete keys.
     is_due: bool,
     reviewed_ms: u64,
     pub(super) failed: FailedPatterns,
 }
 
 impl Owner {
-    /// Open the caches region and execute its marks, before the worker serves requests.
+    /// At a worker's start, open the region in which clients mark keys whose writes failed, and delete those keys.
     pub fn set_caches(&mut self, fd: BorrowedFd) -> io::Result<()> {
         self.invalidations.fd = Some(fd.try_clone_to_owned()?);
         self.invalidations.region = Some(Arc::new(Caches::open(fd)?));
@@ -46,7 +46,7 @@ impl Owner {
         self.invalidations.region.as_deref()
     }
 
-    /// A router has made these reads in shared memory, so they count as local ones.
+    /// Count the hits and misses that a router has served from shared memory as local ones.
     pub(crate) fn count_for_cache(&self, hits: u64, misses: u64) {
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, hits);
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, misses);
@@ -56,7 +56,8 @@ impl Owner {
         self.caches().inspect(|caches| caches.count(row, counts));
     }
 
-    /// Keep an outdated value hidden if a write only renews it with this stamp. `value` is None if only the TTL changes.
+    /// An invalidation mark hides a value by its stamp. If a write only changes the TTL of such a value, mark its new `stamp`
+    /// too. `value` is None if the write has none.
     #[inline]
     pub(in crate::owner) fn keep_hidden(&self, key: &[u8], value: Option<&[u8]>, stamp: u64) {
         if let Some(region) = self.caches().filter(|region| region.has_marks()) {
@@ -84,7 +85,8 @@ impl Owner {
         }
     }
 
-    /// Execute new marks. Call it before each batch, after reading the clock: then a mark covers the stamps of all earlier batches.
+    /// Delete the keys of new invalidation marks. Call this before each batch, after reading the clock, so that a mark covers all
+    /// earlier writes.
     #[inline]
     pub(crate) fn follow_invalidations(&mut self) {
         let Some(changes) = self.caches().map(|region| region.changes(self.shard().0)) else {
@@ -123,7 +125,7 @@ impl Owner {
         }
     }
 
-    /// True if no reader needs the mark any more.
+    /// Delete the key of an invalidation mark if possible. Returns whether the mark can be freed.
     fn settle_mark(&mut self, region: &Caches, mark: &Mark) -> bool {
         let (kind, key, stamps) = (mark.kind, &*mark.text, &mark.stamps);
         let slot = slot_of(key);

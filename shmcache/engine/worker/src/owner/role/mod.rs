@@ -22,7 +22,7 @@ pub(super) struct Role {
     fence: fencing::Fence,
     /// The token of the import that has locked the shard, or 0.
     import_lock: u64,
-    /// The primary's address, which a refused write is told.
+    /// The primary's address, for the error message of a refused write.
     primary: String,
     epoch: u32,
     /// This instance's number among active-active peers; 0 without peers.
@@ -34,7 +34,6 @@ pub(super) struct Role {
     has_no_stale: bool,
     /// Set while a replica may drop stale entries to make room for a full sync.
     displacing: Option<displacing::Displacing>,
-    /// The replication region, in which the relay counts its full syncs.
     region: Option<shm::acks::Acks>,
 }
 
@@ -67,7 +66,6 @@ impl Owner {
         self.map.store(header::EPOCH, epoch as u64);
     }
 
-    /// Set this instance's number among active-active peers; 0 without peers.
     pub fn set_node(&mut self, node: u64) -> Result<(), String> {
         if node > MAX_NODE as u64 {
             return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));

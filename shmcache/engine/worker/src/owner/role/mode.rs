@@ -13,7 +13,7 @@ enum Mode {
     Replica,
     /// One of several active-active instances.
     Peer,
-    /// It stores what a peer stores, so that it can take the peer's place.
+    /// This replica keeps tombstones like its active-active primary, so that it can take its place.
     ReplicaOfPeer,
 }
 
@@ -43,7 +43,7 @@ impl Mode {
 }
 
 impl Owner {
-    /// The region's header stores the mode as these two values.
+    /// The rules of this shard's current mode.
     #[inline(always)]
     fn rules(&self) -> Rules {
         Mode::rules(match (self.role.replica, self.role.node) {

@@ -16,7 +16,8 @@ use shm::{databases, glob};
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// A flush in a transaction is dated back so far at peers. Its later writes must survive, and their shards' clocks may lag.
+/// Other peers execute a transaction's FLUSHDB as if it were this much older, so that it spares the transaction's later writes
+/// despite clock skew.
 const OTHER_SHARDS_LAG_MS: u64 = 1_000;
 
 impl Owner {
@@ -167,8 +168,8 @@ impl Owner {
     }
 }
 
-/// The commands that would change a key's contents or shorten its TTL, and do not create a missing key. A pop that finds nothing
-/// has made no element obsolete.
+/// Whether the command changes an existing key's contents or shortens its TTL, but does not create a missing key. Pops are
+/// excluded: an empty one changes nothing.
 fn outdates_its_key(command: Command) -> bool {
     use Command::*;
     let of_keys = matches!(

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 /// The size of the table `Peer::forgotten`. Keys that collide in it are treated as evicted together, which only causes misses.
 const CELLS: usize = 1 << 16;
-/// Readers load the header's line all the time, so `header::FORGOTTEN_MS` changes in such steps.
+/// `header::FORGOTTEN_MS` rises in steps of this size, because each change costs all readers a cache miss.
 const FORGOTTEN_STEP_MS: u64 = 64;
 
 /// The writes that a peer has received, as spans: the writer's node, and the first and last Unix ms of the stamps.
@@ -33,7 +33,7 @@ impl Seen {
         self.0.iter().any(covers)
     }
 
-    /// Whether the record is one of these writes, and its sender got it in a full sync. Such records have no event.
+    /// Whether this set covers the record, and the record came from a full sync: only such writes lack a keyspace event.
     #[inline]
     pub fn has_copy(&self, record: &Record) -> bool {
         record.event == 0 && record.effect == Effect::Set && self.has(record.origin())
@@ -42,11 +42,11 @@ impl Seen {
 
 #[derive(Default)]
 pub(super) struct Peer {
-    /// By key hash: the newest stamp of a version that was dropped for lack of memory. Empty before the first.
+    /// The newest stamp that this worker has evicted, indexed by `cell_of` the key's hash. Empty before the first eviction.
     forgotten: Vec<u64>,
-    /// The newest stamp that an earlier worker of this shard has dropped, of any key.
+    /// The newest stamp of any entry that an earlier worker of this shard has removed without a tombstone.
     forgotten_before: u64,
-    /// Any key up to this stamp may be missing although another peer has it: after a start, or after a full sync.
+    /// A key written up to this stamp may be missing here although another peer has it.
     unknown_until: u64,
     /// The writes that this instance has received. It is set only while the records of a full sync are applied.
     seen: Seen,
@@ -55,7 +55,7 @@ pub(super) struct Peer {
 }
 
 impl Owner {
-    /// Load what earlier workers of this shard have forgotten, before this one serves requests.
+    /// At a worker's start, load how recent the entries are that its predecessors removed without tombstones.
     pub(super) fn recall_forgotten(&mut self) {
         self.role.peer.unknown_until = self.last_stamp;
         if self.counters.evicted + self.counters.tombstones_dropped > 0 {
@@ -77,7 +77,7 @@ impl Owner {
         self.role.peer.is_catching_up
     }
 
-    /// Run `apply` for a slice of another peer. A key that is missing here stays so, if `seen` has the slice's version.
+    /// Run `apply` for another peer's full sync. Writes in `seen` were received before, so they recreate no missing key.
     pub fn with_seen<T>(&mut self, seen: Seen, apply: impl FnOnce(&mut Owner) -> T) -> T {
         self.role.peer.seen = seen;
         let result = apply(self);
@@ -95,7 +95,7 @@ impl Owner {
         }
     }
 
-    /// The load has dropped a collection that the other peers keep, so the relay must not claim to have its writes.
+    /// Note that loading from disk has dropped a collection, so that the relay requests those writes from its peers again.
     pub(in crate::owner) fn note_dropped_at_load(&mut self) {
         let word = self.map.load(header::FORGOTTEN_MS);
         self.map.store(header::FORGOTTEN_MS, word | header::DROPPED_AT_LOAD);
@@ -109,7 +109,7 @@ impl Owner {
         *cell = stamp.max(*cell);
     }
 
-    /// An origin that beats every version of a key which this shard may have evicted, and no recent write.
+    /// A version for a deletion that wins against whatever this shard may have evicted of the key, but not against later writes.
     pub(super) fn after_evicted(&self, hash: u64) -> Option<Origin> {
         let peer = &self.role.peer;
         let may_have_evicted = self.counters.evicted > 0 || self.role.region.as_ref().is_some_and(|region| region.has_evicted());
@@ -120,7 +120,7 @@ impl Owner {
         })
     }
 
-    /// Whether a peer leaves another peer's record out. `found` is the key's entry.
+    /// Whether this shard skips a record from another active-active peer. `found` is the key's entry.
     #[inline]
     pub(in crate::owner) fn ignores(&self, record: &Record, found: Option<&Found>) -> bool {
         if record.event == MISSED {
@@ -137,17 +137,16 @@ impl Owner {
         }
     }
 
-    /// Whether a MISSED deletion removes this entry. A peer removes only what it could evict; a replica or a load always does.
+    /// Another peer has missed this key in a write, perhaps because it had evicted it. Returns whether to delete it here too.
     #[cold]
     fn yields_to_miss(&self, found: &Found) -> bool {
         let policy = self.evictor.policy;
         let is_evictable =
             policy != Policy::NoEviction && (!policy.volatile_only() || self.map.deadline(found.offset, found.meta) != 0);
-        !found.meta.is_tombstone()
-            && (!self.resolves_conflicts() || is_evictable && !self.is_large_root(found))
+        !found.meta.is_tombstone() && (!self.resolves_conflicts() || is_evictable && !self.is_large_root(found))
     }
 
-    /// Whether this shard may have forgotten a later version, and its policy could evict the record's.
+    /// Whether this shard may have evicted a newer value of the record's key, so that storing the record would revive an old one.
     fn may_be_replaced(&self, record: &Record) -> bool {
         let Peer {
             forgotten,
@@ -167,7 +166,8 @@ impl Owner {
             && !(record.kind.is_collection() && root_id(record.value).is_some())
     }
 
-    /// Whether an expired entry has to stay. A peer may have renewed it, and that record of a large collection has no elements.
+    /// Whether an expired large collection must stay until the peers are heard: one may have extended its TTL, and would not send
+    /// the elements again.
     #[inline]
     pub(in crate::owner) fn awaits_renewal(&self, found: &Found) -> bool {
         let region = self
@@ -178,7 +178,6 @@ impl Owner {
         region.is_some_and(|region| self.map.stored_deadline(found.offset) > region.peers_known_ms())
     }
 
-    /// Expire or evict an entry at a peer.
     pub(in crate::owner) fn erase_version(&mut self, found: &Found, effect: Effect) {
         let (version, is_root) = (self.origin_of(found), self.is_large_root(found));
         let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(found.offset));
@@ -198,7 +197,7 @@ impl Owner {
         self.bury(&key, Origin { stamp, ..version });
     }
 
-    /// Remove an entry that another peer has had, and no longer has.
+    /// Remove an entry that a full sync has shown to be deleted at another peer.
     pub(super) fn erase_absent(&mut self, found: &Found) {
         let (origin, evicted) = (self.origin_after(self.origin_of(found)), self.counters.evicted);
         self.note_forgotten(origin.stamp);
@@ -207,7 +206,7 @@ impl Owner {
         self.counters.evicted = evicted;
     }
 
-    /// The smallest origin that wins against this version.
+    /// The smallest stamp and node that win a conflict against `version`.
     fn origin_after(&mut self, version: Origin) -> Origin {
         self.note_stamp(version.stamp + 1);
         Origin {
@@ -217,7 +216,7 @@ impl Owner {
     }
 }
 
-/// The low bits of a hash choose the bucket.
+/// A key's place in `Peer::forgotten`. It avoids the hash's low bits, which choose the key's bucket.
 fn cell_of(hash: u64) -> usize {
     (hash >> 24) as usize % CELLS
 }

@@ -4,7 +4,6 @@
 use crate::owner::Owner;
 use shm::layout::*;
 
-/// The longest address of a primary that an error message names.
 pub const MAX_PRIMARY_BYTES: usize = 256;
 
 impl Owner {
@@ -41,7 +40,6 @@ impl Owner {
         Ok(())
     }
 
-    /// The error message for a write at a replica.
     pub fn refusal(&self) -> String {
         if self.role.primary.is_empty() {
             return "this instance is a replica: write to its primary".into();

@@ -16,15 +16,19 @@ use shm::slots::{slot_of, SlotSet};
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// A walk reads the clock after so many buckets.
+/// A walk over the index checks its time budget after this many buckets.
 const SLICE_BUCKETS: u64 = 64;
 const BUCKETS_AHEAD: u64 = 2;
-/// After a step of a walk, the index does not shrink for so long.
+/// After each step of a walk over the index, the index does not shrink for this long, so the walk's cursor stays valid.
 pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
-/// Replace a bitmap of all slots by the empty one, which saves computing the slot of each key.
+/// The empty bitmap also means all slots, and saves computing each key's slot.
 fn simplified(scope: &[u8]) -> &[u8] {
-    if scope.iter().all(|&byte| byte == u8::MAX) { &[] } else { scope }
+    if scope.iter().all(|&byte| byte == u8::MAX) {
+        &[]
+    } else {
+        scope
+    }
 }
 
 impl Owner {
@@ -76,7 +80,7 @@ impl Owner {
         (next, deleted)
     }
 
-    /// Undo a sync that has only flagged entries. Returns the next cursor, which is 0 at the end.
+    /// Clear the stale flags of an aborted full sync, from bucket `cursor` on. Returns the next cursor, which is 0 at the end.
     pub fn unmark_stale(&mut self, cursor: u64, budget: Duration) -> u64 {
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, &[], Meta::is_stale) {
@@ -90,7 +94,7 @@ impl Owner {
         next
     }
 
-    /// As `mark_stale` for an active-active peer, which flags only the entries whose writes the other peer has seen.
+    /// As `mark_stale`, but only for entries whose writes the other active-active peer has received: it may have deleted those.
     pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
@@ -101,13 +105,16 @@ impl Owner {
         })
     }
 
-    /// As `sweep_stale`, after `mark_seen`. `seen` is checked again, because a sync with a third peer may have left flags.
+    /// As `sweep_stale`, but only for entries in `seen`, because a sync with a third peer may have flagged others.
     pub fn sweep_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), Meta::is_stale) {
-                if let Some(found) = owner.found_word(bucket, word).filter(|found| seen.has(owner.origin_of(found))) {
+                if let Some(found) = owner
+                    .found_word(bucket, word)
+                    .filter(|found| seen.has(owner.origin_of(found)))
+                {
                     owner.erase_absent(&found);
                     deleted += 1;
                 }
@@ -117,7 +124,7 @@ impl Owner {
         (next, deleted)
     }
 
-    /// Whether any record replaces this entry, whatever their stamps. At an active-active peer, stale entries keep their rank.
+    /// Whether even an older record replaces this entry: it is stale, and the shard is no active-active peer.
     #[inline]
     pub(in crate::owner) fn is_void(&self, meta: Meta) -> bool {
         meta.is_stale() && !self.is_active_active()
@@ -153,13 +160,15 @@ impl Owner {
         }
     }
 
-    /// Prefetch for a walk that is at this bucket: the entries of a later one, and those behind the links of a nearer one.
+    /// Prefetch entries of the next buckets, including those in overflow buckets, for a walk over the index.
     pub(super) fn prefetch_walk(&self, bucket: u64) {
         self.prefetch_bucket(bucket + 2 * BUCKETS_AHEAD);
         if bucket + BUCKETS_AHEAD < self.index.state.buckets() {
             for span in self.index.chain(&self.map, bucket + BUCKETS_AHEAD).skip(1) {
                 let words = span.places().map(|at| IndexWord(self.map.load(at)));
-                words.filter(|word| !word.is_empty()).for_each(|word| self.map.prefetch(word.offset().at()));
+                words
+                    .filter(|word| !word.is_empty())
+                    .for_each(|word| self.map.prefetch(word.offset().at()));
             }
         }
     }

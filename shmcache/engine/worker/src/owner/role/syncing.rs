@@ -23,7 +23,6 @@ fn has_several_keys(spec: &Spec, args: &Args) -> bool {
 }
 
 impl Owner {
-    /// Start to follow the relay's count of full syncs in the replication region.
     pub fn follow_syncs(&mut self, region: Acks) {
         self.role.region = Some(region);
         self.publish_syncs();
@@ -69,7 +68,7 @@ impl Owner {
         }
     }
 
-    /// During a sync: refuse a transaction that reads keys, and a read whose keys no shard sees together.
+    /// During a full sync, refuse transactions that read keys, and cross-shard reads: their keys could be from different times.
     #[cold]
     pub(crate) fn check_one_read(&self, job: &Job, unit: &Unit) -> Result<(), Fail> {
         let (mut reads, mut writes) = (false, false);

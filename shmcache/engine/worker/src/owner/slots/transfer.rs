@@ -226,7 +226,8 @@ impl Owner {
         let end = (first + SLICE_BUCKETS).min(buckets);
         dropping.bucket = end;
         for bucket in first..end {
-            self.index.prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
+            self.index
+                .prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
             self.flush_bucket(bucket, LATEST, slots.bytes(), false);
         }
         true

@@ -8,19 +8,19 @@ import time
 from collections import OrderedDict
 from typing import Any, Final
 
-from .. import _engine
-from ..errors import ProtocolError
-from ..limits import (
+from ... import _engine
+from ...errors import ProtocolError
+from ...limits import (
     TRANSACTION_CALL_BYTES_MAX,
     TRANSACTION_HELD_S_MAX,
     TRANSACTION_LEASE_MS,
     TRANSACTION_LOOK_MS,
     TRANSACTION_OUTCOMES_MAX,
 )
-from ..protocol.wire import codec, frames
-from ..server.common.shard_regions import outcome_at
-from ..server.worker.prepared_parts import Preparing
-from ..server.worker.replication import Refusal, split_options
+from ...protocol.wire import codec, frames
+from ..common.shard_regions import outcome_at
+from .prepared_parts import Preparing
+from .replication import Refusal, split_options
 
 _ENDING: Final = frozenset({"decide", "commit", "abandon"})
 CALLS: Final = _ENDING | {"prepare"}
