@@ -136,6 +136,7 @@ def test_a_set_of_integers_is_listed_in_ascending_order(shards):
     ask("SADD", "s", 30, 4, 100, -7)
     assert ask("SMEMBERS", "s") == ask("SSCAN", "s", 0)[1] == [b"-7", b"4", b"30", b"100"]
     assert ask("SINTER", "s", "s") == ask("SUNION", "s", "none") == ask("SDIFF", "s") == ask("SMEMBERS", "s")
+    assert ask("SORT", "s", "BY", "nosort", "LIMIT", 1, 2) == [b"4", b"30"]
 
 
 def test_removals_take_no_memory_from_a_full_cache(shards):

@@ -206,6 +206,20 @@ def test_small_updates_of_collections_reach_a_replica_of_the_other_release(previ
             wait_equal(one, two)
 
 
+def test_a_replica_that_was_away_during_a_downgrade_takes_a_full_sync(previous: str, tmp_path: Path):
+    with primary(data_dir=tmp_path, aof="everysec", ephemeral=False) as one, replica(one, ephemeral=False) as two:
+        with shmcache.connect(one.url) as client:
+            splices.fill(client)
+            wait_equal(one, two)
+            two.stop()
+            splices.update(client, random.Random(1), 2)
+        one.stop()
+        one.prefix = served_by(previous)
+        one.start()
+        two.start()
+        wait_equal(one, two)
+
+
 def test_the_previous_release_refuses_splices_until_a_snapshot_is_saved(previous: str, tmp_path: Path):
     with running_instance(data_dir=tmp_path, aof="always") as instance:
         with shmcache.connect(instance.url) as client:

@@ -152,3 +152,8 @@ def test_info_counts_the_calls_of_scripts_and_expired_fields(client):
     wait_until(lambda: client.info("stats")["expired_subkeys"] == 2)
     stats = client.info("stats")
     assert stats["expired_keys"] == 0 and stats["total_commands_processed"] > 100
+    client.hset("hash", "d", 4)
+    client.execute_command("HPEXPIRE", "hash", 0, "FIELDS", 1, "c")
+    client.execute_command("HPEXPIRE", "hash", 1, "FIELDS", 1, "d")
+    wait_until(lambda: client.info("stats")["expired_subkeys"] == 4 and not client.exists("hash"))
+    assert client.info("stats")["expired_keys"] == 0

@@ -38,7 +38,7 @@ pub const GAUGES: Words<12> = GENERATION.then([
 /// `mean_deadline_ms` is a Unix time, so that it stays right while the worker sleeps; 0: no key had a TTL.
 pub const OF_TICKS: Words<4> = GAUGES.then(["hints_bytes", "cpu_user_ms", "cpu_system_ms", "mean_deadline_ms"]);
 pub const OF_SCRIPTS: Words<5> = OF_TICKS.then(["scripts", "script_bytes", "functions", "libraries", "lua_bytes"]);
-/// Stored with the gauges. They count from the worker's start.
+/// Stored with the gauges. A new worker continues them.
 pub const COUNTS: Words<2> = OF_SCRIPTS.then(["expired_subkeys", "script_calls"]);
 
 const _: () = assert!(COUNTS.then([]).at <= log::RING_AT);

@@ -79,6 +79,7 @@ fn info(owner: &mut Owner, asked: Option<&[u8]>) -> String {
             ("total_commands_processed", counters.commands.to_string()),
             ("keyspace_hits", (counters.hits + stats.clients.hits).to_string()),
             ("keyspace_misses", (counters.misses + stats.clients.misses).to_string()),
+            ("expired_subkeys", counters.expired_subkeys.to_string()),
             ("expired_keys", counters.expired.to_string()),
             ("evicted_keys", counters.evicted.to_string()),
             ("total_error_replies", counters.errors.to_string()),

@@ -226,7 +226,10 @@ fn elements_of(owner: &mut Owner, key: &[u8], options: &mut Options) -> Result<V
         Opened::Compact(entry) if kind == Kind::Zset => {
             owner.small(entry).scored().map(|(_, member)| member).take(ranks.end).skip(ranks.start).collect()
         }
-        Opened::Compact(entry) => owner.small(entry).strings().take(ranks.end).skip(ranks.start).collect(),
+        Opened::Compact(entry) => match (kind == Kind::Set).then(|| reads::sets::ascending(owner.small(entry).strings())).flatten() {
+            Some(members) => members[ranks].to_vec(),
+            None => owner.small(entry).strings().take(ranks.end).skip(ranks.start).collect(),
+        },
         Opened::Large(large) if kind == Kind::List => owner.list_range(large, ranks).collect(),
         Opened::Large(large) => owner.known_order(large).range(ranks).map(|item| owner.item_name(item)).collect(),
     };

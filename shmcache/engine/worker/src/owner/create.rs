@@ -152,7 +152,7 @@ impl Owner {
         last_stamp: u64,
         begun: Instant,
     ) -> Owner {
-        let evictor = Evictor::new(&map, &hints);
+        let (evictor, counters) = (Evictor::new(&map, &hints), Counters::load(&map, log.map()));
         let mut owner = Owner {
             heap,
             index,
@@ -199,7 +199,7 @@ impl Owner {
             walked_until_ms: 0,
             pins_reviewed_ms: 0,
             generation: map.load(header::GENERATION) + 1,
-            counters: Counters::load(&map),
+            counters,
             work: Work::begin(),
             recovery,
             resolved: None,

@@ -65,9 +65,11 @@ pub struct Counters {
     pub cross_commands: u64,
     /// Gauge: the part of the pool that statistics add to the limit (`budget/pool.rs`).
     pub pool_bytes: u64,
-    /// Of this owner only: expired hash fields, and the commands that scripts have called.
+    /// Expired hash fields, and the commands that scripts have called. The log's header keeps these two (`summary.rs`).
     pub expired_subkeys: u64,
     pub script_calls: u64,
+    /// How many records of expiries this worker has logged.
+    pub expiry_records: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -76,8 +78,9 @@ const _: () = assert!(FAMILIES.len() as u64 <= header::FAMILY_COUNT);
 
 impl Counters {
     /// As the owner before has left them.
-    pub fn load(map: &OwnerMap) -> Counters {
+    pub fn load(map: &OwnerMap, log: &shm::memory::SharedMap) -> Counters {
         let mut counters = Counters::default();
+        [counters.expired_subkeys, counters.script_calls] = summary::COUNTS.load(log);
         for (at, (_, word)) in counters.words().into_iter().enumerate() {
             *word = map.load(header::FIGURES + at as u64 * WORD);
         }

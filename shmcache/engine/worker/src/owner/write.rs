@@ -441,8 +441,11 @@ impl Owner {
         self.stage_delete(&key, effect, origin, false);
         self.log.commit();
         pass(FailPoint::LogPublished);
+        self.counters.expiry_records += u64::from(effect == Effect::Expired);
         match effect {
             Effect::Expired if found.meta.is_part() => self.counters.expired_subkeys += 1,
+            // As in Redis, a hash that has lost its last field is no expired key.
+            Effect::Expired if self.event() == shm::events::HEXPIRED => {}
             Effect::Expired => self.counters.expired += 1,
             // A load counts only its own evictions, not those in the files.
             Effect::Evicted if !self.is_loading() => self.counters.evicted += 1,

@@ -278,6 +278,7 @@ fn expire(owner: &mut Owner, args: &Args, factor: i64, from: i64, name: &str, ou
     let fields = fields_at(args, 3 + condition.is_some() as usize, 1)?;
     let decide = change_of(deadline, owner.expiry_ms(), condition.unwrap_or(Condition::Always));
     let codes = change_fields(owner, args[1], fields, decide)?;
+    owner.counters.expired_subkeys += codes.iter().filter(|&&code| code == DELETED).count() as u64;
     write_codes(&codes, out);
     Ok(())
 }

@@ -160,8 +160,7 @@ impl Owner {
         self.log
             .seq
             .wrapping_sub(self.counters.evicted)
-            .wrapping_sub(self.counters.expired)
-            .wrapping_sub(self.counters.expired_subkeys)
+            .wrapping_sub(self.counters.expiry_records)
     }
 
     /// Whether the running unit has changed nothing so far.

@@ -79,7 +79,7 @@ impl Owner {
         self.with_event(event("del"), |owner| owner.stage_delete(&key, effect, origin, false));
         self.log.commit();
         pass(FailPoint::LogPublished);
-        self.counters.expired += (effect == Effect::Expired) as u64;
+        self.counters.expiry_records += (effect == Effect::Expired) as u64;
         self.link((found.place, Some(found)), &key, offset);
         self.applied();
         self.hidden.keys.insert(collection, key);
