@@ -146,7 +146,7 @@ class Applier:
         """At an active-active peer: writes that it has had, so that a full sync must not bring them back."""
         self._barriers = 0
         self._gathered: list[tuple[int, bytes]] = []
-        """The frames that wait for the barriers, as pairs of the upstream's shard and records."""
+        """Frames that arrived while a `Barrier` job is queued: the upstream's shard, and records."""
         self._gathered_batch = Batch(1)
 
     @property

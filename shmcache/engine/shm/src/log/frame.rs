@@ -80,8 +80,8 @@ pub struct Frame {
 }
 
 impl LogTailer {
-    /// The next frame, of about `max_bytes`, or None. It ends at the first group whose stamp reaches `until`, or later if it must
-    /// include the replacement of an omitted value. An error leaves the position unchanged.
+    /// The next frame, of about `max_bytes` and up to about the stamp `until`; None if nothing is new. `reader` supplies large
+    /// values, and with `whole` also replaces patches. An error leaves the position unchanged.
     pub fn poll_frame(
         &mut self,
         max_bytes: usize,

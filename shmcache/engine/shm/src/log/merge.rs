@@ -37,10 +37,9 @@ struct Group<'a> {
     is_drop: bool,
 }
 
-/// Each frame has the number of its log and verified records. The frames must contain all parts of their transactions.
-///
-/// Groups up to the stamp `repeated` may have been applied before. They become one step, because a repeated write brings its key back
-/// until the later deletion is repeated too.
+/// Order the frames' groups by stamp, and split them into steps for the replica's `shards`. Each frame is its log's number and
+/// verified records, and no transaction may lack a part. Groups up to the stamp `repeated` become one step, so that repeating
+/// them revives no deleted key.
 pub fn merge(frames: &[(usize, &[u8])], repeated: u64, slots: &[u16], shards: usize) -> Result<Vec<Step>, Damage> {
     let (mut groups, mut orders) = (Vec::new(), HashMap::new());
     for &(log, records) in frames {

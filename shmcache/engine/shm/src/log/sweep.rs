@@ -20,7 +20,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The action on these database numbers, as `databases` lists them.
+    /// No number means FLUSHALL, one FLUSHDB, and two SWAPDB.
     pub fn of(numbers: &[u8]) -> Option<Action> {
         match *numbers {
             _ if numbers.iter().any(|&number| number >= databases::COUNT) => None,

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 /// A `KeyCounts` has this many locks, so that threads seldom wait for each other.
 const STRIPES: usize = 32;
 
-/// Counts distinct keys of all threads, by their hashes.
+/// Counts the distinct keys that clients watch, or are blocked on, by their hashes.
 #[derive(Default)]
 pub struct KeyCounts {
     hasher: RandomState,

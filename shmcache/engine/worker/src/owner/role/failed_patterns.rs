@@ -18,7 +18,7 @@ use shm::log::Effect;
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// A pattern that hides values without deleting them is freed when they are gone. The shard checks that this often.
+/// A failed invalidation may only hide its values until they expire. At this interval the shard checks whether any are left.
 const RESCAN_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

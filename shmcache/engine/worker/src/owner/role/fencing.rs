@@ -126,8 +126,8 @@ impl Owner {
         self.applied();
     }
 
-    /// A semaphore permit that was renewed within this time cannot have gone to another holder: its worker waited for `hold_ms`,
-    /// and any later one for `RECLAIM_US`.
+    /// After a failover, a client may reclaim a semaphore permit that it last renewed at most this long ago. No earlier worker
+    /// can have given that permit to another client.
     pub fn renewal_age_ms_max(&self, hold_ms: u64) -> u64 {
         (self.now_ms + hold_ms.min(RECLAIM_US / 1000)).saturating_sub((self.role.fence.stamp_before >> 16) + 2)
     }
