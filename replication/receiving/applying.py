@@ -92,7 +92,7 @@ class _Queue:
     sent: deque[Job] = field(default_factory=deque)
     waiting: deque[Job] = field(default_factory=deque)
     deletions: deque[tuple[bytes, Batch]] = field(default_factory=deque)
-    """Of these pattern deletions only the first runs, so that other records wait for one step at most."""
+    """Queued pattern deletions. Only the first runs, so other records wait for one step at most."""
 
     def join_sent_records(self) -> None:
         """Join the unanswered records into atomic groups, so that repeating them revives no deleted key."""
@@ -143,7 +143,7 @@ class Applier:
         self.repeated = 0
         """Records up to this stamp may have been applied before the link resumed."""
         self.seen: Sequence[Sequence[int]] = ()
-        """At an active-active peer: writes that it has had, so that a full sync must not bring them back."""
+        """The writes that this active-active peer has received. A full sync must not recreate their keys."""
         self._barriers = 0
         self._gathered: list[tuple[int, bytes]] = []
         """Frames that arrived while a `Barrier` job is queued: the upstream's shard, and records."""
@@ -151,7 +151,7 @@ class Applier:
 
     @property
     def generations(self) -> list[int]:
-        """Each shard's number changes when its worker is replaced."""
+        """A number per shard, which changes when the shard's worker is replaced."""
         return [queue.generation for queue in self._queues]
 
     @property
@@ -217,7 +217,7 @@ class Applier:
         self._submit(shard, DeletionStep([Batch(1)], CALL_BYTES, payload, request_id=next(self._ids)))
 
     def together(self, checked: list[tuple[int, bytes]]) -> Batch:
-        """Apply frames with complete transactions. Each is the upstream's shard and verified records."""
+        """Apply frames of complete transactions, given as pairs of upstream shard and verified records."""
         batch = self._gathered_batch
         self._gathered += checked
         for _, records in checked:

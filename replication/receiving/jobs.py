@@ -22,7 +22,7 @@ class ApplyFailed(Exception):
 class WorkerReply(NamedTuple):
     position: int = 0
     stamp: int = 0
-    """The worker's log has all records up to this stamp before `position`."""
+    """All of the worker's log records up to this stamp lie before `position`."""
     holds: bool = False
     """Some of the worker's replies to clients wait for replicas."""
     cursor: int = 0

@@ -29,7 +29,7 @@ class _Log:
 
     stamp: int = 0
     held: deque[tuple[Frame, list[tuple[int, int]]]] = field(default_factory=deque)
-    """Each frame comes with the shards and stamps that it needs."""
+    """The waiting frames, each with the (shard, stamp) pairs that the logs must reach before it applies."""
 
 
 class Together:
@@ -47,7 +47,7 @@ class Together:
         return self._bytes <= TOGETHER_BYTES_MAX or shard in self._lacking
 
     def passes(self, shard: int, frame: Frame) -> bool:
-        """Whether a frame needs no other one. The caller then applies it at once, and calls `noted`."""
+        """Whether the frame need not wait for other logs. If so, the caller applies it and calls `noted`."""
         return not (
             frame.is_marked or self._logs[shard].held or (self._repeated and self._may_repeat(shard, frame))
         )
@@ -58,7 +58,6 @@ class Together:
         )
 
     def noted(self, shard: int, stamp: int) -> None:
-        """Note that a shard's log is applied up to this stamp."""
         log = self._logs[shard]
         if stamp > log.stamp:
             log.stamp = stamp
@@ -78,7 +77,7 @@ class Together:
             log.stamp = stamp
 
     def hold(self, shard: int, frame: Frame) -> None:
-        """Raises EngineError if the frame is corrupt."""
+        """Queue the frame until `release` returns it. Raises EngineError if it is corrupt."""
         log = self._logs[shard]
         needs = needs_of(frame.records)
         if self._repeated and self._may_repeat(shard, frame):
@@ -137,7 +136,7 @@ class Together:
         return frame
 
     def _leave_out(self, counts: list[int]) -> None:
-        """Lower the number of frames to release from each log until none of them lacks a part."""
+        """Lower `counts`, the frames to release per log, until they include no partial transaction."""
         is_changed = True
         while is_changed:
             is_changed = False

@@ -182,7 +182,7 @@ impl Rights {
             .any(|selector| selector.allows_key(None, READ) && commands.clone().all(|number| selector.allows_command(number)))
     }
 
-    /// The key must have no database prefix.
+    /// Whether the user may read this key, which is given without its database prefix.
     pub fn may_read(&self, key: &[u8]) -> bool {
         self.0.iter().any(|selector| selector.allows_key(Some(key), READ))
     }

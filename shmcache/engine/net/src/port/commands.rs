@@ -13,7 +13,7 @@ use reads::instance::is_local;
 use shm::databases;
 use std::time::Instant;
 
-/// Counts the commands that the port answers itself. A run of the same command reads the clock once.
+/// Counts and times the commands that the port answers itself. Consecutive calls of one command are timed together.
 #[derive(Default)]
 pub struct Timer(Option<(&'static Row, Instant, u64, u64)>);
 
@@ -49,7 +49,7 @@ pub fn database_of(word: &[u8]) -> Result<u8, Fail> {
         .ok_or(Fail::err("DB index is out of range"))
 }
 
-/// Whether Python runs the command: it merges the results of all shards, and keeps a connection's stampede leases.
+/// Whether Python must run the command, because it goes to all shards or uses the connection's stampede-protection leases.
 #[inline]
 fn needs_python(spec: &Spec, args: &Args) -> bool {
     needs_connection(spec, args) || spec.flags & table::ALL_SHARDS != 0

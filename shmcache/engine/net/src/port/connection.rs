@@ -28,7 +28,7 @@ use std::time::Instant;
 /// After this many commands, or `STEP_BYTES` of replies, the other connections have their turn.
 const STEP_COMMANDS: usize = 1024;
 const STEP_BYTES: usize = 64 << 10;
-/// Larger output is not left for a batch of system calls, but sent while it is in the processor's cache.
+/// Output up to this size may wait for a batched send (`batches.rs`). Larger output is sent at once, while in the CPU cache.
 const BATCHED_BYTES_MAX: usize = 8 << 10;
 
 pub struct Connection {
@@ -64,8 +64,8 @@ pub struct Connection {
     /// The next read waits in `Context::deferred`.
     pub(super) is_deferred: bool,
 
-    /// The cost of this client's multi-key reads from shared memory that had to wait. If it is high, workers answer them
-    /// (`reading.rs`).
+    /// Grows when a cross-shard read waits for this client's earlier commands in order to use shared memory. From `WAIT_DEBT_MAX`
+    /// on, such reads go to the workers instead (`reading.rs`).
     pub(super) wait_debt: usize,
     pub(super) share: Share,
     /// With `--resp-cluster`, the hash slots of the command that is beginning.
@@ -223,7 +223,7 @@ impl Connection {
         is_left
     }
 
-    /// Returns whether there may be more to do.
+    /// Parse and start the commands in `input`. Returns whether there may be more to do.
     fn begin_commands(&mut self, cx: &mut Context) -> bool {
         if self.exec.is_replaying() {
             return self.go_on_with_exec(cx);
@@ -430,7 +430,6 @@ impl Connection {
         }
     }
 
-    /// Send a Pub/Sub or MONITOR message.
     pub fn push(&mut self, data: &[u8]) {
         let is_late = self.exec.is_replaying() || matches!(self.wait, Wait::Hub(_));
         (if is_late {
@@ -448,7 +447,7 @@ impl Connection {
         }
     }
 
-    /// For RESET, and when the connection ends.
+    /// Clear the transaction, subscriptions, tracking and session modes, on RESET or disconnect.
     pub fn reset(&mut self, cx: &mut Context) {
         self.discard(cx);
         self.unsubscribe_all(cx);

@@ -20,7 +20,6 @@ const OF_SHARDS: [&str; 7] = ["DELETE", "DUMP", "EXISTS", "FLUSH", "LIST", "LOAD
 
 #[derive(Default)]
 pub struct Transaction {
-    /// The queued commands, as RESP.
     pub requests: Vec<u8>,
     pub count: usize,
     pub is_broken: bool,
@@ -89,7 +88,6 @@ impl Connection {
         Flow::Next
     }
 
-    /// End the transaction, if there is one, and watch nothing.
     pub(super) fn discard(&mut self, cx: &mut Context) {
         self.exec.take_queued();
         if !self.watched.is_empty() {
@@ -99,7 +97,7 @@ impl Connection {
         }
     }
 
-    /// Execute WATCH. A change of an existing key shows in its stamp, and the log shows that a missing key existed meanwhile.
+    /// Execute WATCH. EXEC detects changes by comparing stamps. The write log reveals a key that was created and deleted again.
     pub(super) fn watch(&mut self, cx: &mut Context, keys: &Args) -> Result<Flow, Fail> {
         if self.exec.is_queuing() {
             return Err(Fail::err("WATCH inside MULTI is not allowed"));

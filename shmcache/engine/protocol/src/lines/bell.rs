@@ -14,7 +14,6 @@ const RINGS_PER_READ: usize = 512;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
     Ring,
-    /// No byte arrived before the socket's timeout.
     Nothing,
     Gone,
 }
@@ -81,7 +80,6 @@ impl Bell {
         self.is_whole().then(|| sockets::send(&*self.file, data).ok()).flatten()
     }
 
-    /// Append received bytes to the buffer, up to its capacity.
     pub fn receive(&self, buffer: &mut Vec<u8>, waits: bool) -> Heard {
         let (room, flags) = (
             buffer.capacity() - buffer.len(),
@@ -117,12 +115,12 @@ impl Bell {
     }
 }
 
-/// Zero, which no file has, for a descriptor that is closed. `File::metadata` would take longer.
+/// The file's inode number, or 0 if the descriptor is closed. `fstat` is faster than `File::metadata`.
 fn inode_of(file: &File) -> Option<u64> {
     Some(rustix::fs::fstat(file).map_or(0, |status| status.st_ino))
 }
 
-/// -1 if the descriptor is not the bell's any more.
+/// Returns -1 if the application has closed or reused the descriptor.
 impl AsRawFd for Bell {
     fn as_raw_fd(&self) -> RawFd {
         if self.is_whole() {

@@ -39,7 +39,7 @@ impl Epoll {
     }
 }
 
-/// Epoll also watches descriptors of libzmq and Python, which are known only by their numbers.
+/// Borrow a raw descriptor for `epoll_ctl`. libzmq and Python provide only descriptor numbers.
 fn borrowed(fd: &impl AsRawFd) -> rustix::io::Result<BorrowedFd<'_>> {
     match fd.as_raw_fd() {
         // SAFETY: the descriptor is only passed to `epoll_ctl`, which refuses a closed one.

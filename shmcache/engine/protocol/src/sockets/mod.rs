@@ -33,7 +33,6 @@ pub fn receive(socket: &OwnedFd, room: &mut [u8]) -> io::Result<Option<usize>> {
     done(recv(socket, room, RecvFlags::DONTWAIT).map(|(count, _)| count))
 }
 
-/// Send without waiting. Returns the number of bytes sent.
 pub fn send(socket: &impl AsFd, data: &[u8]) -> io::Result<usize> {
     // On macOS, MSG_DONTWAIT does not keep `send` from waiting for room (`sosendcheck` in XNU).
     let mode = cfg!(not(target_os = "linux")).then(|| fcntl_getfl(socket)).transpose()?;
@@ -48,7 +47,7 @@ pub fn end_writes(socket: &OwnedFd) {
     let _ = net::shutdown(socket, net::Shutdown::Write);
 }
 
-/// None if the call should be repeated later.
+/// Map EAGAIN and EINTR to None: the system call should be retried later.
 pub fn done(result: Result<usize, Errno>) -> io::Result<Option<usize>> {
     match result {
         Err(Errno::AGAIN | Errno::INTR) => Ok(None),

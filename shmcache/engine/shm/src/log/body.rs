@@ -23,7 +23,7 @@ const LIBRARIES: u8 = 0xf0;
 const SWEEP: u8 = 0xf1;
 const PERMIT_GAP: u8 = 0xf2;
 
-/// Overwritten writes of a transaction keep their keyspace events only while a log tailer of this name is registered.
+/// The name of the log tailer that needs keyspace events. `Body::Notice` records are logged only while it is registered.
 pub const EVENTS_TAILER: &str = "hub";
 
 pub enum Body<'a> {
@@ -35,7 +35,7 @@ pub enum Body<'a> {
     Mark(&'a [u8]),
     Sweep(Sweep),
     PatternDeletion(PatternDeletion<'a>),
-    /// A record with the key of FLUSHDB and SWAPDB, but with this unknown value. Replay skips it.
+    /// A record with the reserved key of `Sweep`, but a value that this release cannot decode. Replay skips it.
     UnknownSweep(&'a [u8]),
     Libraries(Libraries<'a>),
     /// Carries the keyspace event of this write, which a later write of the same group has replaced. The value is omitted.
@@ -46,9 +46,7 @@ pub enum Body<'a> {
     PermitGap,
 }
 
-/// Which shards of another host get a record.
 pub enum Route<'a> {
-    /// The record goes to the shard of its key's slot.
     Slot,
     /// The record concerns the whole instance. It goes to the shard of slot 0, and stays valid if that slot moves.
     Instance,

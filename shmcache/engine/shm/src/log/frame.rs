@@ -75,7 +75,7 @@ pub struct Frame {
     pub is_torn: bool,
     /// The offset in `records` of the first group from which an overwritten large value was omitted.
     first_gap: Option<usize>,
-    /// The range of stamps in which some omitted value is missing.
+    /// The first and last stamp of the period in which a key lacks its value, because an overwritten large value was omitted.
     gap_stamps: Option<(u64, u64)>,
 }
 
@@ -164,8 +164,8 @@ impl Frame {
         self
     }
 
-    /// Append a record with `gap_stamps`, so that point-in-time recovery can refuse that time. As a transaction mark without
-    /// shards, it is ignored in a replay.
+    /// Append a record of `gap_stamps`, so that point-in-time recovery can refuse that period. It is encoded as a `Body::Mark`
+    /// without shards, which replay ignores.
     pub fn note_gaps(mut self) -> Frame {
         if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
             let base = Record {

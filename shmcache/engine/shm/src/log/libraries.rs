@@ -18,12 +18,11 @@ pub fn digest(packed: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(packed) | 1
 }
 
-/// All libraries of the instance.
 pub struct Libraries<'a> {
     /// Their texts, as a MessagePack array.
     pub packed: &'a [u8],
-    /// Set if the record only restates unchanged libraries, so that its stamp says nothing of their age. It is the Unix time of
-    /// the record in a log, and 0 in a snapshot.
+    /// Set if the record only repeats unchanged libraries, so its stamp is not the time of a change. The value is the record's
+    /// Unix time in a log, and 0 in a snapshot.
     pub stated_ms: Option<u64>,
 }
 

@@ -9,7 +9,7 @@
 use super::body::MARK_KEY;
 use super::record::record_bytes;
 
-/// This many stamps before a cross-shard transaction's stay unused, for the evictions that make room for it.
+/// A cross-shard transaction skips this many stamps before its own, for the evictions that make room for it.
 pub const STAMPS_BEFORE: u64 = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Mark {
 /// Pairs of a shard and the stamp up to which its log must be read to complete the transactions seen so far.
 pub type Needs = Vec<(u16, u64)>;
 
-/// Raise `needs` to a mark's stamp, for each shard in its list.
+/// Record in `needs` that the log of each of a mark's `shards` must be read at least up to `stamp`.
 #[cold]
 pub fn add_needs(shards: &[u8], stamp: u64, needs: &mut Needs) {
     for shard in shards.chunks_exact(2) {

@@ -26,7 +26,7 @@ pub struct Step {
 #[derive(Default)]
 struct Group<'a> {
     bytes: &'a [u8],
-    /// The sort key: the largest stamp in the group's log so far, and how many groups have followed that stamp.
+    /// The sort key: the largest stamp in this log up to this group, then a counter that keeps ties in log order.
     order: (u64, u64),
     /// The stamps of the cross-shard transactions that the group belongs to. After `join` there can be several.
     marks: Vec<u64>,
@@ -37,9 +37,9 @@ struct Group<'a> {
     is_drop: bool,
 }
 
-/// Order the frames' groups by stamp, and split them into steps for the replica's `shards`. Each frame is its log's number and
-/// verified records, and no transaction may lack a part. Groups up to the stamp `repeated` become one step, so that repeating
-/// them revives no deleted key.
+/// Order the frames' atomic groups by stamp, and split them into steps for the replica's `shards`. A frame is an upstream shard's
+/// number and its verified records. All transactions must be complete. Groups up to the stamp `repeated` may be applied already,
+/// so they become one atomic step, which revives no deleted key.
 pub fn merge(frames: &[(usize, &[u8])], repeated: u64, slots: &[u16], shards: usize) -> Result<Vec<Step>, Damage> {
     let (mut groups, mut orders) = (Vec::new(), HashMap::new());
     for &(log, records) in frames {
@@ -109,7 +109,7 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
     }
 }
 
-/// The position after the last group of the atomic step that begins at `start`. A sweep runs after its step's other writes.
+/// The end index of the atomic step that begins at `start`. FLUSHALL, FLUSHDB and SWAPDB end a step, because they run last.
 fn atomic_end(groups: &[Group], start: usize, last_parts: &HashMap<u64, usize>) -> usize {
     let (mut end, mut last_part, mut bytes, mut has_sweep) = (start + 1, start, 0, false);
     for (at, group) in groups.iter().enumerate().skip(start) {
@@ -141,7 +141,6 @@ pub fn join(records: &mut [u8]) {
     }
 }
 
-/// The length of the leading groups that have no stamp above this one.
 pub fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
     let (mut at, mut end) = (0, 0);
     for record in skim_all(records).take_while(|record| record.stamp() <= stamp) {
@@ -151,7 +150,6 @@ pub fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
     end
 }
 
-/// The length of the leading records that have no sequence number above this one.
 pub fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
     let earlier = skim_all(records).take_while(|record| record.seq() <= seq);
     earlier.map(|record| record.bytes.len()).sum()

@@ -20,8 +20,8 @@ pub fn dropped_slots(data: &[u8]) -> Option<SlotSet> {
         .reduce(|all, slots| all.or(&slots))
 }
 
-/// Split `data` into the flushes of moved slots, and the other records except those that a later such flush undoes. Applied in
-/// this order, the two have the effect of `data`, and the second can be one atomic group.
+/// Split `data` into the flushes that end slot moves, and the other records, omitting writes that those flushes delete. Applying
+/// the flushes first has the effect of `data`, and lets the rest be one atomic group.
 pub fn drops_first(data: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut later: Vec<SlotSet> = skim_all(data).filter_map(|record| record.dropped_slots()).collect();
     let (mut drops, mut rest) = (Vec::new(), Regrouped::onto(Vec::with_capacity(data.len())));

@@ -28,7 +28,6 @@ const MAX_EVENT: u8 = 127;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Effect {
-    /// The key has this value, of this kind, and this deadline.
     Set = 1,
     Delete = 2,
     /// The key's deadline is now this; its value is unchanged.
@@ -42,8 +41,8 @@ pub enum Effect {
     SetRef = 7,
     /// Subkeys of the key's large collection changed. Its root gets this stamp, and keeps its value and deadline.
     Changed = 8,
-    /// Refers to a group that is too large for the ring: `value` is its offset and length in the annex (`annex.rs`), 8 bytes
-    /// each. The header is that of the group's first record. Tailers get the group's records instead.
+    /// Refers to an atomic group that is too large for the ring: `value` is its offset and length in the overflow area
+    /// (`annex.rs`), 8 bytes each. The header is that of the group's first record. Tailers get the group's records instead.
     Group = 9,
     /// A range of the key's string changed. `value` is the range's offset (8 bytes), the entry's offset in the writer's region
     /// (8 bytes), and the new bytes. A shorter string is padded with zeros first.
@@ -105,10 +104,10 @@ pub struct Record<'a> {
     pub effect: Effect,
     /// The type of the value; String if the record has none.
     pub kind: Kind,
-    /// The keyspace event, as a row number in `events.rs`. With 0, the effect names the event.
+    /// The keyspace event, as a row number in `events.rs`. 0 means that it is derived from `effect`.
     pub event: u8,
     pub more: bool,
-    /// The write has created its key. Sweeps and libraries store a flag of their own in this bit: read it from `body`.
+    /// The write has created its key. `Body::Sweep` and `Body::Libraries` reuse this bit for flags of their own.
     pub created: bool,
     pub deadline: u64,
     pub key: &'a [u8],
@@ -286,7 +285,7 @@ impl Regrouped {
         self.bytes.extend_from_slice(record);
     }
 
-    /// Append a record that `write` encodes, or take back what it wrote if it says false.
+    /// Let `write` append a record. Its bytes are removed again unless it returns `Ok(true)`.
     pub fn push_if<E>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<bool, E>) -> Result<bool, E> {
         let start = self.bytes.len();
         let written = write(&mut self.bytes);

@@ -15,7 +15,7 @@ use crate::slots::{in_scope, slot_of, SlotSet};
 pub enum Action {
     FlushAll,
     Flush(u8),
-    /// The lower database comes first.
+    /// SWAPDB of two databases, with the lower number first.
     Swap(u8, u8),
 }
 

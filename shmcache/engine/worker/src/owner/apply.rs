@@ -152,7 +152,6 @@ impl Owner {
         newest
     }
 
-    /// Replay a record that belongs to no group. Returns whether it took effect.
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
         let result = match record.body() {
             Body::Write | Body::PermitGap if !self.is_dropped_root(record) => self.replay_write(record),
@@ -376,7 +375,7 @@ impl Owner {
         }
     }
 
-    /// Add records to the open group, which is this shard's part of a replica's transaction.
+    /// Replay this shard's part of a replicated cross-shard transaction into the open atomic group.
     pub(crate) fn replay_part(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.publish_syncs();
         let decoded = records(data).map(|item| item.map(|(record, _)| record));
@@ -392,7 +391,7 @@ impl Owner {
         result
     }
 
-    /// Add records to the open atomic group. If one is a FLUSHDB or SWAPDB, it gets `is_complete`.
+    /// Replay records into the open atomic group. `is_complete` becomes `Sweep::is_complete` of a FLUSHALL, FLUSHDB or SWAPDB.
     fn replay_into_group(&mut self, group: &[Record], is_complete: bool) -> Result<u64, ApplyError> {
         let mut effective = 0;
         for coming in group.chunks(PREFETCHED) {

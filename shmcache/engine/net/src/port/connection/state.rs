@@ -58,7 +58,7 @@ pub struct Subscribing {
 pub enum Exec {
     None,
     Queuing(Transaction),
-    /// The remaining steps run before any further input.
+    /// The shards have committed an EXEC. The port now sends its replies and runs its remaining commands, before any new input.
     Replaying {
         steps: VecDeque<Step>,
         is_silent: bool,
@@ -84,7 +84,7 @@ impl Exec {
         matches!(self, Exec::Replaying { .. })
     }
 
-    /// Stop queuing. A replay continues, because its transaction has committed.
+    /// End MULTI and return the queued transaction. The state `Replaying` is kept, because its transaction has committed.
     pub fn take_queued(&mut self) -> Option<Transaction> {
         match std::mem::replace(self, Exec::None) {
             Exec::Queuing(transaction) => return Some(transaction),
@@ -100,7 +100,6 @@ impl Exec {
         }
     }
 
-    /// Take the next step of a replay, or end the replay if it has none.
     pub fn next_step(&mut self) -> Option<Step> {
         let Exec::Replaying { steps, .. } = self else { return None };
         steps.pop_front().or_else(|| {
@@ -189,7 +188,7 @@ pub enum Verdict {
     /// The client gets the reply of a timeout.
     Nil,
     Unblocked,
-    /// Python continues the command.
+    /// The wait is cancelled here and handed to Python, for example at shutdown.
     Recalled,
 }
 
@@ -198,7 +197,7 @@ pub enum Verdict {
 pub struct Blocked {
     /// The port has asked the worker to end the wait.
     pub verdict: Option<Verdict>,
-    /// The command is parked without a try, because it or the previous one had to wait.
+    /// Skip the non-blocking first attempt, because this command or the previous one had to wait.
     pub parks_at_once: bool,
 }
 
@@ -218,7 +217,7 @@ impl Blocked {
 
 pub struct Restriction {
     pub rights: Rights,
-    /// Scripts take the permissions to their worker in this form.
+    /// The serialized `rights`, which are sent to the worker with a script.
     pub packed: Vec<u8>,
     /// The user may run every local read on every key.
     pub reads_all: bool,
@@ -243,8 +242,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Set whether the client must still authenticate, and its packed permissions. None allows everything, and malformed ones
-    /// only a new login.
+    /// Set whether the client must still authenticate, and its serialized ACL permissions. If `packed` is None, everything is
+    /// allowed. If it is malformed, the client must authenticate again.
     pub fn log_in(&mut self, needs_login: bool, packed: Option<&[u8]>) {
         let local = COMMANDS
             .iter()

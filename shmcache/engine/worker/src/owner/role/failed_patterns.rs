@@ -18,7 +18,7 @@ use shm::log::Effect;
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// A failed invalidation may only hide its values until they expire. At this interval the shard checks whether any are left.
+/// Some failed invalidations hide their values instead of deleting them. The shard scans for remaining ones at this interval.
 const RESCAN_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,8 +44,8 @@ pub(super) struct FailedPatterns {
 }
 
 impl Owner {
-    /// Whether this shard may execute and free patterns. At a replica, peer or partial node, a matching old value may still
-    /// arrive.
+    /// Whether this shard may delete the keys of failed patterns, and then free the patterns. A replica, active-active peer or
+    /// node that serves only some slots may not, because a matching old value can still arrive.
     fn settles_patterns(&self) -> bool {
         self.removes_keys() && !self.is_active_active() && self.serves_all_slots()
     }

@@ -29,8 +29,8 @@ pub(super) struct Fence {
     gained: Option<(SlotSet, u64)>,
     /// The shard's last stamp before it resumed writing or gained slots.
     stamp_before: u64,
-    /// `raise_stamp` leaves the new log head and `last_stamp` here, and the previous `logged_stamp`, which holds until the next
-    /// write.
+    /// The log head and `last_stamp` just after `raise_stamp`, and the `logged_stamp` before it. `logged_stamp` returns the
+    /// latter while the first two are unchanged.
     unraised: Option<((u64, u64), u64)>,
 }
 
@@ -58,7 +58,7 @@ impl Fence {
         epoch
     }
 
-    /// Set `stamp_before`, unless the shard has just resumed: a promotion calls this several times.
+    /// Set `stamp_before`, unless writes resumed within `RECLAIM_US`: one promotion calls this several times.
     #[cold]
     fn note_resumption(&mut self, last_stamp: u64, now_us: u64) {
         if now_us >= self.resumed_us + RECLAIM_US {
@@ -109,8 +109,8 @@ impl Owner {
         self.role.fence.resumed_us = boot_us();
     }
 
-    /// Log a record before granting a semaphore permit that may replace a lost one. The log's last stamp then tells later workers
-    /// until when a permit may have changed its holder.
+    /// Log a no-op record before granting a semaphore permit that another client may have held. From the log's last stamp, later
+    /// workers learn the latest time at which a permit can have changed holders.
     pub fn log_permit_gap(&mut self, key: &[u8]) {
         if !self.leases.has_permit_gap {
             return;

@@ -13,7 +13,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-/// How often the worker tries again to execute the invalidation marks that remain.
+/// How often the worker retries deleting the keys that clients have marked invalid during an outage.
 const REVIEW_MS: u64 = 5000;
 const SET: u8 = event("set");
 
@@ -56,8 +56,8 @@ impl Owner {
         self.caches().inspect(|caches| caches.count(row, counts));
     }
 
-    /// An invalidation mark hides a value by its stamp. If a write only changes the TTL of such a value, mark its new `stamp`
-    /// too. `value` is None if the write has none.
+    /// Keep an invalidated value hidden when a write only changes its TTL: invalidation marks match by stamp, so the new `stamp`
+    /// is marked too. `value` is the written value, if any.
     #[inline]
     pub(in crate::owner) fn keep_hidden(&self, key: &[u8], value: Option<&[u8]>, stamp: u64) {
         if let Some(region) = self.caches().filter(|region| region.has_marks()) {

@@ -16,8 +16,8 @@ use shm::{databases, glob};
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// Other peers execute a transaction's FLUSHDB as if it were this much older, so that it spares the transaction's later writes
-/// despite clock skew.
+/// A transaction's FLUSHDB is backdated by this much for other peers, so that it spares the transaction's later writes despite
+/// clock skew.
 const OTHER_SHARDS_LAG_MS: u64 = 1_000;
 
 impl Owner {

@@ -33,7 +33,7 @@ impl Seen {
         self.0.iter().any(covers)
     }
 
-    /// Whether this set covers the record, and the record came from a full sync: only such writes lack a keyspace event.
+    /// Whether the record is a full sync's copy of a write in this set. Only such copies are Sets without a keyspace event.
     #[inline]
     pub fn has_copy(&self, record: &Record) -> bool {
         record.event == 0 && record.effect == Effect::Set && self.has(record.origin())
@@ -109,7 +109,8 @@ impl Owner {
         *cell = stamp.max(*cell);
     }
 
-    /// A version for a deletion that wins against whatever this shard may have evicted of the key, but not against later writes.
+    /// The version to give a deletion so that it beats any value of the key that this shard has evicted, but no later write. None
+    /// if the shard has evicted nothing, or its policy is `noeviction`.
     pub(super) fn after_evicted(&self, hash: u64) -> Option<Origin> {
         let peer = &self.role.peer;
         let may_have_evicted = self.counters.evicted > 0 || self.role.region.as_ref().is_some_and(|region| region.has_evicted());
@@ -137,7 +138,7 @@ impl Owner {
         }
     }
 
-    /// Another peer has missed this key in a write, perhaps because it had evicted it. Returns whether to delete it here too.
+    /// Whether to delete this entry because a write at another peer did not find the key, which may have been evicted there.
     #[cold]
     fn yields_to_miss(&self, found: &Found) -> bool {
         let policy = self.evictor.policy;

@@ -94,7 +94,7 @@ impl Owner {
         next
     }
 
-    /// As `mark_stale`, but only for entries whose writes the other active-active peer has received: it may have deleted those.
+    /// As `mark_stale`, but only for writes that the sending active-active peer has received (`seen`), and so may have deleted.
     pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
