@@ -1,4 +1,4 @@
-//! Byte layout of a shard's regions, versions 1 and 2. `docs/internals/memory.md` tells the same in prose.
+//! Byte layout of a shard's regions, versions 1 and 2. `docs/internals/memory.md` gives the reasons for it.
 //!
 //! Every number in shared memory is a little-endian integer of fixed width; every reference is an
 //! [`Offset`]: bytes from the start of the data region, a multiple of 8. All access goes by aligned
