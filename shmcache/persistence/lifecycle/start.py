@@ -1,7 +1,7 @@
 """Which data a start serves: `decide`, without a clock, socket, thread or file.
 
-`server/supervisor/startup_data/data_source.py` executes the result. docs/internals/data-lifecycle.md draws
-the states, and gives the reasons for the order of the steps.
+`server/supervisor/startup_data/data_source.py` executes the result. docs/internals/data-lifecycle.md gives
+the reasons for the order of the steps.
 """
 
 from dataclasses import dataclass, replace
