@@ -143,7 +143,7 @@ class Applier:
         self.repeated = 0
         """Records up to this stamp may have been applied before the link resumed."""
         self.seen: Sequence[Sequence[int]] = ()
-        """The writes that this active-active peer has received. A full sync must not recreate their keys."""
+        """Spans (node, first ms, last ms) of writes that this peer has had, and may have deleted since."""
         self._barriers = 0
         self._gathered: list[tuple[int, bytes]] = []
         """Frames that arrived while a `Barrier` job is queued: the upstream's shard, and records."""
@@ -427,7 +427,7 @@ class Applier:
         self._pump(shard)
 
     def forget(self) -> None:
-        """Drop the records that are not applied yet. Calls stay: a role change must reach every worker."""
+        """Drop all queued jobs except `Call`s, because a role change must reach every worker."""
         for queue in self._queues:
             queue.sent, queue.waiting = (
                 deque(job for job in jobs if isinstance(job, Call)) for jobs in (queue.sent, queue.waiting)

@@ -452,7 +452,7 @@ class ChannelsConfig(Group):
     )
     notify: str = Field(
         default="",
-        description="Keyspace notifications: the letters K E g $ l s h z x e A of Redis' notify-keyspace-events, and I for `__invalidate__`; empty: none.",
+        description="Keyspace notifications: the letters K E g $ l s h z t x e n A of Redis' notify-keyspace-events, and I for `__invalidate__`; empty: none.",
     )
 
     @field_validator("channels_listen")

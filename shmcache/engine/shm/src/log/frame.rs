@@ -80,8 +80,8 @@ pub struct Frame {
 }
 
 impl LogTailer {
-    /// The next frame, of about `max_bytes` and up to about the stamp `until`; None if nothing is new. `reader` supplies large
-    /// values, and with `whole` also replaces patches. An error leaves the position unchanged.
+    /// The next records, of about `max_bytes` and up to about the stamp `until`. If there is a `reader`, it fills in large
+    /// values, and with `whole` it turns partial updates into whole values. An error leaves the position unchanged.
     pub fn poll_frame(
         &mut self,
         max_bytes: usize,
@@ -164,8 +164,8 @@ impl Frame {
         self
     }
 
-    /// Append a record of `gap_stamps`, so that point-in-time recovery can refuse that period. It is encoded as a `Body::Mark`
-    /// without shards, which replay ignores.
+    /// If the frame lacks a large value that was overwritten, append a record of when it is missing. Point-in-time recovery
+    /// refuses that period, and replay ignores the record.
     pub fn note_gaps(mut self) -> Frame {
         if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
             let base = Record {

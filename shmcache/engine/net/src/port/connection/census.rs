@@ -60,7 +60,7 @@ pub(in crate::port) struct Census {
 }
 
 impl Census {
-    /// Call this once a second, before counting each connection again.
+    /// Begin a new second for the peak buffer sizes.
     pub fn age_peaks(&mut self) {
         self.peaks = [[0; 2], self.peaks[0]];
     }

@@ -18,7 +18,7 @@ use shm::log::Effect;
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// Some failed invalidations hide their values instead of deleting them. The shard scans for remaining ones at this interval.
+/// How often the shard checks whether a key pattern from an outage still matches any outdated value.
 const RESCAN_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

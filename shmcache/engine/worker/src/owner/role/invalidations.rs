@@ -85,8 +85,8 @@ impl Owner {
         }
     }
 
-    /// Delete the keys of new invalidation marks. Call this before each batch, after reading the clock, so that a mark covers all
-    /// earlier writes.
+    /// Delete the keys that clients have marked as outdated because their writes failed. Call this before each batch, after
+    /// reading the clock.
     #[inline]
     pub(crate) fn follow_invalidations(&mut self) {
         let Some(changes) = self.caches().map(|region| region.changes(self.shard().0)) else {

@@ -33,7 +33,7 @@ impl Seen {
         self.0.iter().any(covers)
     }
 
-    /// Whether the record is a full sync's copy of a write in this set. Only such copies are Sets without a keyspace event.
+    /// Whether the record comes from a full sync, and repeats a write that was received before.
     #[inline]
     pub fn has_copy(&self, record: &Record) -> bool {
         record.event == 0 && record.effect == Effect::Set && self.has(record.origin())
