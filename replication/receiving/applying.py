@@ -125,7 +125,7 @@ class Applier:
         """
         self._logs = logs
         self.paced: set[int] = set()
-        """The shards whose records wait for a log reader. The caller must poll `resume_paced`."""
+        """Backpressure: these shards' logs are too full for more records. The caller polls `resume_paced`."""
         self._queues = [_Queue() for _ in snapshot.shards]
         self._shards = range(len(self._queues))
         self._splitter = RecordSplitter(snapshot.slots, len(self._queues))
@@ -169,8 +169,8 @@ class Applier:
     def records(self, records: bytes, log: int | None = None, seen: Sequence[Sequence[int]] = ()) -> Batch:
         """Apply records, except for own writes that a peer sends back. Raises EngineError.
 
-        `log`: the upstream's shard, if a group with keys of several own shards must be atomic too.
-        `seen`: at an active-active peer, the writes that the upstream's own syncs must not bring back.
+        With `log`, the upstream's shard, a transaction stays atomic across this instance's shards.
+        `seen` is as `self.seen`, for records that the upstream has got in a full sync.
         """
         if self._barriers:
             if log is not None:

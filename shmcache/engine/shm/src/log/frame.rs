@@ -75,7 +75,7 @@ pub struct Frame {
     pub is_torn: bool,
     /// The offset in `records` of the first group from which an overwritten large value was omitted.
     first_gap: Option<usize>,
-    /// The first and last stamp of the period in which a key lacks its value, because an overwritten large value was omitted.
+    /// The stamps from the first record whose large value was omitted, to the last record that replaces such a value.
     gap_stamps: Option<(u64, u64)>,
 }
 

@@ -84,7 +84,7 @@ impl Exec {
         matches!(self, Exec::Replaying { .. })
     }
 
-    /// End MULTI and return the queued transaction. The state `Replaying` is kept, because its transaction has committed.
+    /// End `Queuing` and return its transaction. Any other state stays, and gives None.
     pub fn take_queued(&mut self) -> Option<Transaction> {
         match std::mem::replace(self, Exec::None) {
             Exec::Queuing(transaction) => return Some(transaction),

@@ -20,7 +20,7 @@ const SET: u8 = event("set");
 #[derive(Default)]
 pub(in crate::owner) struct Invalidations {
     pub(super) region: Option<Arc<Caches>>,
-    /// The caches region's descriptor, which is needed to allocate memory for a mark.
+    /// The descriptor of `region`, with which it can grow.
     fd: Option<OwnedFd>,
     /// The caches region's counter of new marks for this shard, as last read.
     changes: u64,
@@ -46,7 +46,7 @@ impl Owner {
         self.invalidations.region.as_deref()
     }
 
-    /// Count the hits and misses that a router has served from shared memory as local ones.
+    /// Add the hits and misses of `Cache` reads that a router has answered to the shard's statistics.
     pub(crate) fn count_for_cache(&self, hits: u64, misses: u64) {
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, hits);
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, misses);
