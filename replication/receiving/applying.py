@@ -430,7 +430,8 @@ class Applier:
         """Drop all queued jobs except `Call`s, because a role change must reach every worker."""
         for queue in self._queues:
             queue.sent, queue.waiting = (
-                deque(job for job in jobs if isinstance(job, Call)) for jobs in (queue.sent, queue.waiting)
+                deque[Job](job for job in jobs if isinstance(job, Call))
+                for jobs in (queue.sent, queue.waiting)
             )
             queue.deletions.clear()
         self._gathered, self._gathered_batch = [], Batch(1)

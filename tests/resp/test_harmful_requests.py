@@ -371,19 +371,30 @@ def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_trans
         assert re.search("SRANDMEMBER.*workers die in it", instance.log())
 
 
+def test_a_pop_over_the_reply_limit_keeps_its_element():
+    with (
+        running_instance(resp="127.0.0.1:0", resp_output="1MB") as instance,
+        redis.Redis(port=instance.resp_port) as client,
+    ):
+        client.rpush("queue", bytes(10 * MB))
+        with pytest.raises(redis.ResponseError, match="--resp-output"):
+            client.lpop("queue")
+        assert client.llen("queue") == 1
+
+
 def test_a_committed_transaction_ends_although_its_client_has_left_without_reading():
     with (
         running_instance(resp="127.0.0.1:0", resp_output="1MB") as instance,
         redis.Redis(port=instance.resp_port) as client,
     ):
-        client.set("large", bytes(700_000))
+        echo = b"".join(redis.Connection().pack_command("ECHO", bytes(700_000)))
         with client.pubsub(ignore_subscribe_messages=True) as listener:
             listener.subscribe("done")
             wait_until(lambda: client.pubsub_numsub("done")[0][1])
             with socket.create_connection(("127.0.0.1", instance.resp_port)) as leaving:
                 leaving.sendall(
                     b"CLIENT SETNAME leaving\r\nMULTI\r\nINCR n\r\n"
-                    + b"GET large\r\nPING\r\n" * 30
+                    + echo * 30
                     + b"PUBLISH done 1\r\nEXEC\r\n"
                 )
                 wait_until(lambda: client.get("n"))

@@ -157,3 +157,7 @@ def test_info_counts_the_calls_of_scripts_and_expired_fields(client):
     client.execute_command("HPEXPIRE", "hash", 1, "FIELDS", 1, "d")
     wait_until(lambda: client.info("stats")["expired_subkeys"] == 4 and not client.exists("hash"))
     assert client.info("stats")["expired_keys"] == 0
+    client.hset("hash", "e", 5)
+    client.execute_command("HGETEX", "hash", "PXAT", 1, "FIELDS", 1, "e")
+    client.execute_command("HSETEX", "hash", "PXAT", 1, "FIELDS", 1, "f", 6)
+    assert client.info("stats")["expired_subkeys"] == 6

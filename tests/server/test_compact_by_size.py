@@ -40,7 +40,8 @@ def test_an_instance_gets_an_aof_and_then_a_peer(tmp_path):
             assert client.srem("set", 0) == client.sadd("set", 0) == client.copy("set", "busy") == 1
             assert is_compact(client, "set")
             client.config_set("appendonly", "yes")
-            wait_until(lambda: client.sadd("busy", client.spop("busy")) and not is_compact(client, "busy"))
+            assert all(client.sadd("busy", client.spop("busy")) for _ in range(200))
+            assert is_compact(client, "busy")
         first.stop()
         address = f"tcp://127.0.0.1:{free_port()}"
         first.start(node=1, peers=address, aof="always", ephemeral=True)

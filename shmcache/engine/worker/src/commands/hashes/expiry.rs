@@ -174,6 +174,13 @@ fn change_of(deadline: u64, now: u64, condition: Condition) -> impl Fn(u64) -> C
     }
 }
 
+/// As in Redis, a field that gets a time in the past counts as expired.
+fn expire_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]], at: u64, condition: Condition) -> Result<Vec<i64>, Fail> {
+    let codes = change_fields(owner, key, fields, change_of(at, owner.expiry_ms(), condition))?;
+    owner.counters.expired_subkeys += codes.iter().filter(|&&code| code == DELETED).count() as u64;
+    Ok(codes)
+}
+
 /// Change fields as `decide` says of their deadlines (0: none); a code for each.
 fn change_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]], decide: impl Fn(u64) -> Change) -> Result<Vec<i64>, Fail> {
     match owner.open(key, Kind::Hash)? {
@@ -276,9 +283,7 @@ fn expire(owner: &mut Owner, args: &Args, factor: i64, from: i64, name: &str, ou
     let deadline = deadline.ok_or_else(|| invalid_expire(name))? as u64;
     let condition = Condition::named(args[3]);
     let fields = fields_at(args, 3 + condition.is_some() as usize, 1)?;
-    let decide = change_of(deadline, owner.expiry_ms(), condition.unwrap_or(Condition::Always));
-    let codes = change_fields(owner, args[1], fields, decide)?;
-    owner.counters.expired_subkeys += codes.iter().filter(|&&code| code == DELETED).count() as u64;
+    let codes = expire_fields(owner, args[1], fields, deadline, condition.unwrap_or(Condition::Always))?;
     write_codes(&codes, out);
     Ok(())
 }
@@ -353,7 +358,7 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     let deletes = deadline.is_some_and(|deadline| deadline <= owner.expiry_ms());
     write_values(owner, args[1], fields, deletes, out)?;
     if let Some(deadline) = deadline {
-        change_fields(owner, args[1], fields, change_of(deadline, owner.expiry_ms(), Condition::Always))?;
+        expire_fields(owner, args[1], fields, deadline, Condition::Always)?;
     } else if options.persist {
         owner.set_event(HPERSIST);
         change_fields(owner, args[1], fields, |old| match old {
@@ -393,6 +398,7 @@ fn set_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
             let fields: Vec<&[u8]> = pairs.iter().map(|pair| pair.0).collect();
             owner.set_event(HDEL);
             delete_fields(owner, args[1], &fields)?;
+            owner.counters.expired_subkeys += fields.len() as u64;
         }
         Some(deadline) => {
             owner.set_event(HSETEX);
