@@ -89,6 +89,7 @@ nav:
       - internals/architecture.md
       - internals/glossary.md
       - internals/memory.md
+      - internals/tree.md
       - internals/memory-limit.md
       - internals/eviction.md
       - internals/transactions.md

@@ -97,6 +97,30 @@ mod models {
         });
     }
 
+    /// A reader descends from a tree's head through a branch, while the worker commits a copy and reuses the old pages.
+    #[test]
+    fn a_reader_of_a_tree_follows_no_position_from_a_freed_page() {
+        loom::model(|| {
+            // The bucket's version and word, then two branches and two leaves. Each branch has the number of its leaf.
+            let memory = Arc::new([0, 2, 4, 0, 10, 0].map(AtomicU64::new));
+            let owner = memory.clone();
+            let writer = thread::spawn(move || {
+                owner[5].store(20, Ordering::Relaxed);
+                owner[3].store(5, Ordering::Relaxed);
+                begin_change(&owner[0]);
+                owner[1].store(3, Ordering::Relaxed);
+                end_change(&owner[0]);
+                owner[2].store(99, Ordering::Relaxed);
+                owner[4].store(99, Ordering::Relaxed);
+            });
+            if let Some(ticket) = begin_read(&memory[0]) {
+                let follow = |at: u64| Some(memory[at as usize].load(Ordering::Relaxed)).filter(|_| validate(&memory[0], ticket));
+                assert!(matches!(follow(1).and_then(follow).and_then(follow), None | Some(10 | 20)));
+            }
+            writer.join().unwrap();
+        });
+    }
+
     /// In-place changes (a deadline and its stamp) are seen together or not at all.
     #[test]
     fn a_change_in_place_is_seen_whole() {

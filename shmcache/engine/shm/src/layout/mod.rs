@@ -284,6 +284,18 @@ impl Meta {
     const KEY_MASK: u64 = (1 << 17) - 1;
     const KIND_SHIFT: u32 = 49;
     const KIND_MASK: u64 = 15;
+    /// A tree's page has this in place of a kind. No entry or log record has it.
+    const PAGE: u64 = 13;
+
+    #[inline]
+    pub fn of_page(bytes_after_meta: u64) -> Meta {
+        Meta(bytes_after_meta | Self::PAGE << Self::KIND_SHIFT)
+    }
+
+    #[inline]
+    pub fn is_page(self) -> bool {
+        self.0 >> Self::KEY_SHIFT == Self::of_page(0).0 >> Self::KEY_SHIFT
+    }
 
     #[inline]
     pub fn new(kind: Kind, key_bytes: usize, value_bytes: usize, has_deadline: bool) -> Meta {

@@ -4,7 +4,7 @@
 //! is reused at once, so an offset or a length from the heap may be garbage that points into an old hole. A [`Reading`]
 //! validates the bucket before it returns either.
 
-use super::Glimpse;
+use super::{Glimpse, Ticket};
 use crate::bucket;
 use crate::grace::registration::Guard;
 use crate::layout::chain::MAX_CHAIN;
@@ -98,6 +98,17 @@ impl Lookup<'_> {
             flush_epoch: state.flush_epoch(),
         })
     }
+
+    /// Continue the reading that has given this ticket, during the same lookup.
+    #[inline(always)]
+    pub(super) fn resume_reading(&self, ticket: Ticket) -> Reading<'_> {
+        Reading {
+            region: self.region,
+            at: self.region.bucket_at(ticket.bucket),
+            version: ticket.version,
+            flush_epoch: ticket.flush_epoch,
+        }
+    }
 }
 
 /// One attempt to read a bucket. Its errors mean that what it sees cannot be, or is out of date.
@@ -118,7 +129,7 @@ impl Reading<'_> {
 
     /// No memory that was read so far has been freed. A flush frees it without changing every version.
     #[inline(always)]
-    fn confirm(self) -> Result<(), ()> {
+    pub(super) fn confirm(self) -> Result<(), ()> {
         let is_valid = self.is_unchanged() && IndexState(self.region.load(header::INDEX_STATE)).flush_epoch() == self.flush_epoch;
         is_valid.then_some(()).ok_or(())
     }

@@ -13,6 +13,7 @@ pub mod route;
 pub mod survey;
 mod sampling;
 pub mod syncs;
+pub mod trees;
 pub mod walk;
 
 use crate::clock::now_ms;

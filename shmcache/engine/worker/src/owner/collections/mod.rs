@@ -18,6 +18,7 @@ pub mod order;
 mod positions;
 mod revivals;
 pub mod stream;
+pub mod tree;
 mod zset_scan;
 
 use super::Owner;
@@ -30,6 +31,7 @@ use shm::layout::*;
 use shm::memory::{OwnerMap, PrivateVec};
 use shm::parts::{id_in, is_part_key, name_in, CollectionId};
 use shm::slots::slot_of;
+pub use shm::tree::score_sort;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::LazyLock;
@@ -88,19 +90,11 @@ pub struct Collections {
     foreign: HashSet<CollectionId>,
     /// Some collection may have `has_long_names`.
     has_long_names: bool,
+    /// It is kept between changes of trees, for its buffers.
+    draft: Option<Box<tree::Draft>>,
 }
 
-/// A score as a number that sorts as the scores do (IEEE 754 totalOrder; minus zero counts as zero).
-pub fn score_sort(score: f64) -> u64 {
-    let bits = if score == 0.0 { 0 } else { score.to_bits() };
-    if bits >> 63 == 1 {
-        !bits
-    } else {
-        bits | 1 << 63
-    }
-}
-
-/// The score of such a number.
+/// The reverse of `score_sort`.
 #[inline]
 pub fn sort_score(sort: u64) -> f64 {
     f64::from_bits(if sort >> 63 == 1 { sort & !(1 << 63) } else { !sort })

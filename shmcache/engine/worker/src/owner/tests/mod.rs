@@ -11,4 +11,5 @@ mod replay;
 mod room;
 mod stories;
 mod stream;
+mod tree;
 mod zset;
