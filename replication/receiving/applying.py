@@ -120,9 +120,7 @@ class Applier:
         *,
         holds_drops: bool = False,
     ) -> None:
-        """`logs` are this instance's. A worker gets no records while a reader of its log, such as the AOF,
-        lags.
-        """
+        """`logs` are the local shards' write logs. A lagging reader of one pauses that shard's jobs."""
         self._logs = logs
         self.paced: set[int] = set()
         """Backpressure: these shards' logs are too full for more records. The caller polls `resume_paced`."""
@@ -135,7 +133,7 @@ class Applier:
         self.slice_bytes = 0
         """How many of the bytes in flight belong to full syncs."""
         self.message_bytes = min(shard.message_bytes or MESSAGE_BYTES_MAX for shard in snapshot.shards)
-        """A worker closes its channel if it gets a larger message."""
+        """The largest message that every worker accepts."""
         self.dropping = 0
         """In a cluster: the bitmap of the slots that the waiting records will flush."""
         self.is_held = False
@@ -167,10 +165,10 @@ class Applier:
         return self.bytes_in_flight == 0
 
     def records(self, records: bytes, log: int | None = None, seen: Sequence[Sequence[int]] = ()) -> Batch:
-        """Apply records, except for own writes that a peer sends back. Raises EngineError.
+        """Queue replicated records for the workers, skipping this instance's own writes. Raises EngineError.
 
-        With `log`, the upstream's shard, a transaction stays atomic across this instance's shards.
-        `seen` is as `self.seen`, for records that the upstream has got in a full sync.
+        Passing `log`, the number of the upstream shard, keeps transactions atomic across local shards.
+        `seen` lists (node, first ms, last ms) ranges of received writes, whose full-sync copies are skipped.
         """
         if self._barriers:
             if log is not None:

@@ -106,7 +106,7 @@ Job = Records | Call | SyncStep | DeletionStep | Barrier
 
 
 def messages(job: Job, message_bytes: int) -> Iterator[list[bytes]]:
-    """A payload over `message_bytes` is sent in pieces, and only the last one has the job's request id."""
+    """Encode the job as messages of limited size. Only the last has its request id."""
     payload = job.payload
     if (size := len(payload)) <= message_bytes:
         yield [frames.pack_header(frames.CONTROL, 0, 0, job.request_id), payload]

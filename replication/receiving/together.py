@@ -86,8 +86,8 @@ class Together:
         self._bytes += len(frame.records)
 
     def close(self, ends: list[int], arrived: list[int]) -> None:
-        """The upstream has published all logs up to `ends`. Earlier frames stop waiting for the logs that
-        have `arrived` that far.
+        """Stop waiting for transaction parts that can no longer arrive. Per shard, `ends` is a log position
+        that splits no transaction, and `arrived` is the position received so far.
         """
         stamps = self._stamps([len(log.held) for log in self._logs])
         is_closed = list(map(ge, arrived, ends))

@@ -81,7 +81,7 @@ impl Fail {
         Fail::err("syntax error")
     }
 
-    /// `name` may be that of a subcommand, such as `CONFIG SET`.
+    /// The "wrong number of arguments" error for a command or subcommand.
     pub fn arity(name: &str) -> Fail {
         let name = name.to_lowercase().replace(' ', "|");
         Fail::err(format!("wrong number of arguments for '{name}' command"))

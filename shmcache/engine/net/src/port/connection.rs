@@ -33,7 +33,7 @@ const BATCHED_BYTES_MAX: usize = 8 << 10;
 
 pub struct Connection {
     pub id: u64,
-    /// CLIENT SHM sets this field. It precedes `stream`, so the permit is dropped before the socket is closed.
+    /// The client's permit to read shared memory (CLIENT SHM). It precedes `stream`, to be dropped first.
     pub(super) permitted: Option<Box<Permitted>>,
     pub(super) stream: Stream,
     pub(super) traffic: Traffic,
@@ -59,13 +59,13 @@ pub struct Connection {
     pub(super) is_bulk: bool,
     /// The last turn ended before it had reached the end of the input.
     pub(super) is_behind: bool,
-    /// A Pub/Sub message has put the connection into `Context::due`.
+    /// The connection is scheduled to send a Pub/Sub message.
     pub(super) is_due: bool,
-    /// The next read waits in `Context::deferred`.
+    /// Reading the socket is postponed because of a backlog.
     pub(super) is_deferred: bool,
 
-    /// Grows when a cross-shard read waits for this client's earlier commands in order to use shared memory. From `WAIT_DEBT_MAX`
-    /// on, such reads go to the workers instead (`reading.rs`).
+    /// Measures how often cross-shard reads have waited for this client's earlier commands. From `WAIT_DEBT_MAX` on, they go to
+    /// the workers instead of shared memory.
     pub(super) wait_debt: usize,
     pub(super) share: Share,
     /// With `--resp-cluster`, the hash slots of the command that is beginning.

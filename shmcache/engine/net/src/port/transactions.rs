@@ -255,7 +255,7 @@ impl Connection {
         true
     }
 
-    /// Continue `Exec::Replaying`. Returns whether there may be more to do.
+    /// Send a committed EXEC's replies and run its remaining commands. Returns false if the output is full.
     pub(super) fn go_on_with_exec(&mut self, cx: &mut Context) -> bool {
         let mut timer = Timer::default();
         while self.wait == Wait::Nothing && self.queue.units.is_empty() {

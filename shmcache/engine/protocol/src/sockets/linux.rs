@@ -15,7 +15,6 @@ pub const READABLE: u32 = EventFlags::IN.bits();
 pub const WRITABLE: u32 = EventFlags::OUT.bits();
 /// The other side sends nothing more, or the socket is broken.
 pub const ENDED: u32 = EventFlags::HUP.union(EventFlags::RDHUP).union(EventFlags::ERR).bits();
-/// These flags make epoll edge-triggered.
 const EDGES: u32 = EventFlags::ET.union(EventFlags::RDHUP).bits();
 
 #[derive(Default)]
@@ -82,7 +81,7 @@ impl<Fd: AsFd> Epoll<Fd> {
         self.add_for(&fd, fd as u64, READABLE)
     }
 
-    /// Call this before closing a descriptor that has copies, or epoll keeps reporting it.
+    /// Stop watching a descriptor. Closing it does not suffice while duplicates exist.
     pub fn remove(&self, fd: &impl AsRawFd) {
         let _ = borrowed(fd).and_then(|fd| epoll::delete(&self.0, fd));
     }
@@ -117,7 +116,7 @@ pub fn accept(listener: &OwnedFd) -> io::Result<Option<(OwnedFd, Option<SocketAd
     }
 }
 
-/// None for a Unix socket.
+/// The bound address; None for Unix sockets.
 pub fn local_address(socket: &OwnedFd) -> Option<SocketAddr> {
     getsockname(socket).ok()?.try_into().ok()
 }

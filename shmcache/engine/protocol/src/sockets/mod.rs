@@ -16,10 +16,10 @@ pub use linux::*;
 pub use ringer::Ringer;
 pub use rustix::net::RecvFlags;
 
-/// `send` neither waits nor raises SIGPIPE. `rustix` lacks the second flag on macOS.
+/// Flags that keep `send` from blocking or raising SIGPIPE. `rustix` lacks MSG_NOSIGNAL on macOS.
 pub const SEND_NOW: SendFlags = SendFlags::from_bits_retain((libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as u32);
 
-/// As `receive`, appending up to `most` bytes.
+/// Append up to `most` received bytes. None means retry later.
 pub fn append(socket: &impl AsFd, into: &mut Vec<u8>, most: usize, flags: RecvFlags) -> io::Result<Option<usize>> {
     into.reserve(most);
     let count = done(recv(socket, &mut into.spare_capacity_mut()[..most], flags).map(|((filled, _), _)| filled.len()))?;

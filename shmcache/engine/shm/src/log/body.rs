@@ -42,7 +42,7 @@ pub enum Body<'a> {
     Notice(Record<'a>),
     /// An active-active peer has deleted all subkeys of this collection up to the record's stamp.
     CollectionTombstone(CollectionId),
-    /// Has no effect but to advance the log's stamp when a semaphore permit is granted (`log_permit_gap`).
+    /// A no-op record whose stamp tells when a semaphore permit may have changed holders.
     PermitGap,
 }
 

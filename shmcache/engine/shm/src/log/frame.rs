@@ -99,8 +99,8 @@ impl LogTailer {
         })
     }
 
-    /// As `poll_frame`, but it ends after the first group that refers to a value. References are short, so `max_bytes` of them could
-    /// stand for gigabytes.
+    /// Read the next records, ending after the first group that refers to a large value: `max_bytes` of references could stand
+    /// for gigabytes.
     pub fn poll_short_frame(&mut self, max_bytes: usize, reader: &ShardReader, whole: bool) -> Result<Option<Frame>, FrameError> {
         let refers = |record: &Record| record.effect == Effect::SetRef || whole && record.effect.is_partial();
         self.poll_frame_until(max_bytes, Some(reader), whole, refers)
@@ -164,8 +164,7 @@ impl Frame {
         self
     }
 
-    /// If the frame lacks a large value that was overwritten, append a record of when it is missing. Point-in-time recovery
-    /// refuses that period, and replay ignores the record.
+    /// If an overwritten large value was omitted, append a record of the affected period, which point-in-time recovery refuses.
     pub fn note_gaps(mut self) -> Frame {
         if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
             let base = Record {
@@ -199,7 +198,7 @@ impl Frame {
     }
 }
 
-/// The ranges of stamps that `Frame::note_gaps` has recorded.
+/// The stamp ranges in which these AOF records lack a large value that was overwritten before being copied.
 pub fn noted_gaps(records: &[u8]) -> Vec<(u64, u64)> {
     let marks = skim_all(records)
         .filter(|record| matches!(record.body(), Body::Mark(_)))

@@ -99,7 +99,7 @@ impl Files {
         self.replace(&self.pending(), packed)
     }
 
-    /// Replace the current file by the prepared one, which has these bytes. Only a deleted directory makes that fail.
+    /// Rename the pending file to `current`, and write `packed` to `spare`. Errors are ignored.
     pub fn publish(&self, packed: &[u8]) {
         let _ = fs::rename(self.pending(), &self.current);
         let _ = self.create(&self.spare, packed);

@@ -36,7 +36,7 @@ impl Mark {
 /// Pairs of a shard and the stamp up to which its log must be read to complete the transactions seen so far.
 pub type Needs = Vec<(u16, u64)>;
 
-/// Record in `needs` that the log of each of a mark's `shards` must be read at least up to `stamp`.
+/// Record in `needs` that the logs of these `shards` must be read up to `stamp`.
 #[cold]
 pub fn add_needs(shards: &[u8], stamp: u64, needs: &mut Needs) {
     for shard in shards.chunks_exact(2) {

@@ -59,8 +59,7 @@ pub struct Sweep {
     pub stamp: u64,
     /// The affected slots. None stands for all.
     pub slots: Option<SlotSet>,
-    /// The shard has all earlier writes of all its slots, so after a crash a new worker may finish the operation without knowing
-    /// `slots`.
+    /// After a crash, a new worker may finish the operation on all slots that it serves.
     pub is_complete: bool,
 }
 

@@ -391,7 +391,8 @@ impl Owner {
         result
     }
 
-    /// Replay records into the open atomic group. `is_complete` becomes `Sweep::is_complete` of a FLUSHALL, FLUSHDB or SWAPDB.
+    /// Replay records into the open transaction, and count the writes that take effect. `is_complete` lets crash recovery finish
+    /// a FLUSHALL, FLUSHDB or SWAPDB on all served slots.
     fn replay_into_group(&mut self, group: &[Record], is_complete: bool) -> Result<u64, ApplyError> {
         let mut effective = 0;
         for coming in group.chunks(PREFETCHED) {

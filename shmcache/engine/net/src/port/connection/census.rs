@@ -106,7 +106,7 @@ impl Connection {
     }
 }
 
-/// The fields of `Totals` in `gateway/connection.py`.
+/// Sums over all threads for INFO, in the order of `Totals` in `gateway/connection.py`.
 pub fn totals(threads: &[Arc<Thread>]) -> Vec<usize> {
     let (mut sums, mut peaks, mut keys) = ([0; 9], [0; 2], [0; 2]);
     let mut add = |Io { cx, connections, .. }: &mut Io| {

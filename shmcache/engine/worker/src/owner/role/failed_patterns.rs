@@ -18,14 +18,14 @@ use shm::log::Effect;
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// How often the shard checks whether a key pattern from an outage still matches any outdated value.
+/// The delay between scans for a pattern of invalidated keys, while such keys still exist.
 const RESCAN_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     /// The pattern joins the first scan that begins at or after this time.
     Waiting { until_ms: u64 },
-    /// The running scan has found no value yet that the pattern must still hide.
+    /// The running index scan checks this pattern, and has left no invalidated key behind yet.
     Scanning,
     /// The pattern matches nothing in this shard any more, but may in others.
     Finished,
@@ -44,8 +44,8 @@ pub(super) struct FailedPatterns {
 }
 
 impl Owner {
-    /// Whether this shard may delete the keys of failed patterns, and then free the patterns. A replica, active-active peer or
-    /// node that serves only some slots may not, because a matching old value can still arrive.
+    /// Whether this shard may execute failed `clear` and `delete_matching` calls. It may not while old values can still arrive
+    /// from another instance.
     fn settles_patterns(&self) -> bool {
         self.removes_keys() && !self.is_active_active() && self.serves_all_slots()
     }

@@ -29,8 +29,7 @@ pub(super) struct Fence {
     gained: Option<(SlotSet, u64)>,
     /// The shard's last stamp before it resumed writing or gained slots.
     stamp_before: u64,
-    /// The log head and `last_stamp` just after `raise_stamp`, and the `logged_stamp` before it. `logged_stamp` returns the
-    /// latter while the first two are unchanged.
+    /// Lets `logged_stamp` ignore `raise_stamp`: ((log head, `last_stamp`) after that call, `logged_stamp` before it).
     unraised: Option<((u64, u64), u64)>,
 }
 
@@ -58,7 +57,8 @@ impl Fence {
         epoch
     }
 
-    /// Set `stamp_before`, unless writes resumed within `RECLAIM_US`: one promotion calls this several times.
+    /// Remember the last stamp before the shard accepts writes again. Calls within `RECLAIM_US` of a promotion or lease change
+    /// are ignored.
     #[cold]
     fn note_resumption(&mut self, last_stamp: u64, now_us: u64) {
         if now_us >= self.resumed_us + RECLAIM_US {
@@ -82,7 +82,8 @@ impl Owner {
             .epoch_at(self.slots.cluster_region(), self.last_stamp, |_| boot_us())
     }
 
-    /// As `lease_epoch`, without reading the clock. That suffices before a batch, because `lease_epoch` is checked after it.
+    /// The primary lease's epoch, or 0 if it had expired when the clock was last read. That suffices before a batch, because
+    /// `lease_epoch` is checked after it.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
         self.role
@@ -90,7 +91,7 @@ impl Owner {
             .epoch_at(self.slots.cluster_region(), self.last_stamp, |checked_us| checked_us)
     }
 
-    /// Later writes get higher stamps than this one.
+    /// Make later writes get stamps above `stamp`.
     pub fn raise_stamp(&mut self, stamp: u64) {
         let before = self.logged_stamp();
         self.note_stamp(stamp);

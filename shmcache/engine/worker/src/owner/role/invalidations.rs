@@ -22,9 +22,9 @@ pub(in crate::owner) struct Invalidations {
     pub(super) region: Option<Arc<Caches>>,
     /// The descriptor of `region`, with which it can grow.
     fd: Option<OwnedFd>,
-    /// The caches region's counter of new marks for this shard, as last read.
+    /// This shard's counter of client invalidations, as last read from `region`.
     changes: u64,
-    /// Invalidation marks are waiting until this shard may delete keys.
+    /// Some invalidated keys are still to be deleted.
     is_due: bool,
     reviewed_ms: u64,
     pub(super) failed: FailedPatterns,
@@ -56,8 +56,8 @@ impl Owner {
         self.caches().inspect(|caches| caches.count(row, counts));
     }
 
-    /// Keep an invalidated value hidden when a write only changes its TTL: invalidation marks match by stamp, so the new `stamp`
-    /// is marked too. `value` is the written value, if any.
+    /// If a write only changes an invalidated value's TTL, invalidate its new `stamp` too, so that reads still miss. `value` is
+    /// the written value, if any.
     #[inline]
     pub(in crate::owner) fn keep_hidden(&self, key: &[u8], value: Option<&[u8]>, stamp: u64) {
         if let Some(region) = self.caches().filter(|region| region.has_marks()) {
@@ -125,7 +125,7 @@ impl Owner {
         }
     }
 
-    /// Delete the key of an invalidation mark if possible. Returns whether the mark can be freed.
+    /// Delete the key that a client has invalidated, if possible. Returns whether `mark` can be freed.
     fn settle_mark(&mut self, region: &Caches, mark: &Mark) -> bool {
         let (kind, key, stamps) = (mark.kind, &*mark.text, &mark.stamps);
         let slot = slot_of(key);

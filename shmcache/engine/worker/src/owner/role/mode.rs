@@ -9,7 +9,7 @@ use shm::log::Effect;
 #[derive(Clone, Copy)]
 enum Mode {
     Primary,
-    /// A primary that is paused for a switchover has this mode too.
+    /// A replica, or a primary that is paused for a switchover.
     Replica,
     /// One of several active-active instances.
     Peer,
@@ -43,7 +43,6 @@ impl Mode {
 }
 
 impl Owner {
-    /// The rules of this shard's current mode.
     #[inline(always)]
     fn rules(&self) -> Rules {
         Mode::rules(match (self.role.replica, self.role.node) {
@@ -86,7 +85,7 @@ impl Owner {
         self.is_active_active() && !self.is_loading()
     }
 
-    /// An expiry or eviction leaves no tombstone, because it must not keep out another peer's write.
+    /// Whether this removal leaves a tombstone. Expiry and eviction must not block other peers' writes.
     #[inline]
     pub(in crate::owner) fn leaves_tombstone(&self, effect: Effect) -> bool {
         self.keeps_tombstones() && effect == Effect::Delete

@@ -101,7 +101,7 @@ impl Owner {
         self.map.store(header::FORGOTTEN_MS, word | header::DROPPED_AT_LOAD);
     }
 
-    /// As `note_forgotten`, for an eviction. The key's hash is noted too, to keep out older writes that are still on their way.
+    /// Remember an evicted key's hash and stamp, to reject older writes that are still on their way.
     pub(in crate::owner) fn forget_version(&mut self, hash: u64, stamp: u64) {
         self.note_forgotten(stamp);
         self.role.peer.forgotten.resize(CELLS, 0);

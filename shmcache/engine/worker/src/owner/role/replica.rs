@@ -31,7 +31,7 @@ impl Owner {
         self.limit_pages();
     }
 
-    /// Set the address that `refusal` names. A new worker has to be given it again.
+    /// Set the primary's address for READONLY errors. A restarted worker needs it again.
     pub fn set_primary(&mut self, address: &str) -> Result<(), String> {
         if address.len() > MAX_PRIMARY_BYTES {
             return Err(format!("an address has at most {MAX_PRIMARY_BYTES} bytes"));

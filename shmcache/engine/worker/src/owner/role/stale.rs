@@ -22,7 +22,7 @@ const BUCKETS_AHEAD: u64 = 2;
 /// After each step of a walk over the index, the index does not shrink for this long, so the walk's cursor stays valid.
 pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
-/// The empty bitmap also means all slots, and saves computing each key's slot.
+/// Replace a full slot bitmap by the equivalent empty one, which saves computing each key's slot.
 fn simplified(scope: &[u8]) -> &[u8] {
     if scope.iter().all(|&byte| byte == u8::MAX) {
         &[]
@@ -94,7 +94,7 @@ impl Owner {
         next
     }
 
-    /// As `mark_stale`, but only for writes that the sending active-active peer has received (`seen`), and so may have deleted.
+    /// Flag as stale the entries that the sending active-active peer has received (`seen`), and so may have deleted.
     pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
@@ -105,7 +105,7 @@ impl Owner {
         })
     }
 
-    /// As `sweep_stale`, but only for entries in `seen`, because a sync with a third peer may have flagged others.
+    /// Delete the stale entries in `seen`. A sync with a third peer may have flagged others.
     pub fn sweep_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;

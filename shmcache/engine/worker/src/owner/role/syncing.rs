@@ -39,7 +39,7 @@ impl Owner {
         self.is_replica() && self.role.region.as_ref().map(Acks::syncs).is_some_and(Syncs::is_running)
     }
 
-    /// Refuse a script during a sync.
+    /// Fail with LOADING during a replica's full sync.
     #[inline]
     pub(crate) fn check_complete(&self) -> Result<(), Fail> {
         match self.is_syncing() {
