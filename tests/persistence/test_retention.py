@@ -39,6 +39,9 @@ def retire(files, folder, keep):
     pruner = Pruner(Host(files), folder, NoLog())
     pruner.note_snapshot(snapshot_numbers(folder)[-1], Policy(keep))
     pruner.step(Policy(keep))
+    # A step deletes only for a limited time, which a busy machine can use up.
+    while pruner.is_deleting:
+        pruner.delete_some()
 
 
 def snapshot(number, letter, first_segment, size=MB, ended_ms=0):

@@ -7,7 +7,7 @@ import pytest
 
 import shmcache
 from tests.replication.pairs import wait_equal
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import running_instance
 from tests.support.ports import free_port
 from tests.support.releases import LATEST, cases, output, release_python
 from tests.support.signals import suspend
