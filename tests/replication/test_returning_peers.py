@@ -184,6 +184,7 @@ def test_a_collection_that_did_not_fit_at_a_start_is_complete_or_absent(tmp_path
             assert {small.hlen(key) for key in keys} == {0, 601}
 
 
+@pytest.mark.alone
 def test_the_evictions_of_a_small_peer_do_not_spread_to_one_that_returns():
     addresses = [f"tcp://127.0.0.1:{free_port()}" for _ in range(3)]
     with contextlib.ExitStack() as stack:
