@@ -400,6 +400,11 @@ def _reason(code: str, message: str, fields: dict[str, Any] | None) -> str:
     return (fields or {}).get("reason") or reason_in(code, message)
 
 
+def is_of_exited_worker(error: OutcomeUnknown) -> bool:
+    """Whether a worker has died with the request, which therefore cannot start any more."""
+    return (error.reason or reason_in("OUTCOMEUNKNOWN", str(error))) == WORKER_EXITED
+
+
 def from_reply(code: str, message: str, fields: dict[str, Any] | None = None) -> ResponseError:
     """The error of one failed command; an unknown code gives a plain `ResponseError`."""
     error = _BY_CODE.get(code, ResponseError)(code, message)
