@@ -26,26 +26,36 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The names on the wire, in the order of the variants.
-    const NAMES: [(Reason, &str); 10] = [
-        (Reason::LargerThanMemory, "too_large"),
-        (Reason::NoFunction, "no_function"),
-        (Reason::Replica, "replica"),
-        (Reason::Outstanding, "outstanding"),
-        (Reason::ReplyTooLarge, "reply_too_large"),
-        (Reason::Demoted, "demoted"),
-        (Reason::WorkerExited, "worker_exited"),
-        (Reason::NoKey, "no_key"),
-        (Reason::BadPayload, "bad_payload"),
-        (Reason::LibraryExists, "library_exists"),
+    const ALL: [Reason; 10] = [
+        Reason::LargerThanMemory,
+        Reason::NoFunction,
+        Reason::Replica,
+        Reason::Outstanding,
+        Reason::ReplyTooLarge,
+        Reason::Demoted,
+        Reason::WorkerExited,
+        Reason::NoKey,
+        Reason::BadPayload,
+        Reason::LibraryExists,
     ];
 
     pub fn name(self) -> &'static str {
-        Reason::NAMES[self as usize].1
+        match self {
+            Reason::LargerThanMemory => "too_large",
+            Reason::NoFunction => "no_function",
+            Reason::Replica => "replica",
+            Reason::Outstanding => "outstanding",
+            Reason::ReplyTooLarge => "reply_too_large",
+            Reason::Demoted => "demoted",
+            Reason::WorkerExited => "worker_exited",
+            Reason::NoKey => "no_key",
+            Reason::BadPayload => "bad_payload",
+            Reason::LibraryExists => "library_exists",
+        }
     }
 
     pub fn named(name: &str) -> Option<Reason> {
-        Reason::NAMES.iter().find(|named| named.1 == name).map(|named| named.0)
+        Reason::ALL.into_iter().find(|reason| reason.name() == name)
     }
 }
 

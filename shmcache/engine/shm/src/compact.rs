@@ -167,6 +167,22 @@ impl<'a> Compact<'a> {
     }
 }
 
+/// Append a LEB128 number.
+#[inline]
+pub(crate) fn put_number(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+pub(crate) fn put_string(string: &[u8], out: &mut Vec<u8>) {
+    put_number(string.len() as u64, out);
+    out.extend_from_slice(string);
+}
+
 /// A compact value, being written.
 pub struct Builder {
     bytes: Vec<u8>,
@@ -181,20 +197,10 @@ impl Builder {
         Builder { bytes: all, count: 0 }
     }
 
-    fn put(&mut self, string: &[u8]) {
-        let mut length = string.len();
-        while length >= 0x80 {
-            self.bytes.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        self.bytes.push(length as u8);
-        self.bytes.extend_from_slice(string);
-    }
-
     /// An element of a list or a member of a set.
     #[inline]
     pub fn string(&mut self, string: &[u8]) {
-        self.put(string);
+        put_string(string, &mut self.bytes);
         self.count += 1;
     }
 
@@ -207,8 +213,8 @@ impl Builder {
 
     #[inline]
     pub fn pair(&mut self, field: &[u8], value: &[u8]) {
-        self.put(field);
-        self.put(value);
+        put_string(field, &mut self.bytes);
+        put_string(value, &mut self.bytes);
         self.count += 1;
     }
 
@@ -216,7 +222,7 @@ impl Builder {
     #[inline]
     pub fn scored(&mut self, score: f64, member: &[u8]) {
         self.bytes.extend_from_slice(&(score + 0.0).to_le_bytes());
-        self.put(member);
+        put_string(member, &mut self.bytes);
         self.count += 1;
     }
 

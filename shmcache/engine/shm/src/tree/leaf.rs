@@ -14,7 +14,7 @@
 //! entry stores only its values. No item depends on another one, so a leaf is edited and split without decoding its items.
 
 use super::{score_sort, Element, Key, Slot, Torn};
-use crate::compact::{same, Compact};
+use crate::compact::{put_number, put_string, same, Compact};
 use crate::layout::roots::FORM_COMPACT;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -62,21 +62,6 @@ fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 fn take_flagged<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
     let number = take_number(rest)?;
     Some((rest.split_off(..(number >> 1) as usize)?, number & 1 == 1))
-}
-
-#[inline]
-fn put_number(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-#[inline]
-fn put_string(string: &[u8], out: &mut Vec<u8>) {
-    put_number(string.len() as u64, out);
-    out.extend_from_slice(string);
 }
 
 #[inline]
