@@ -49,7 +49,7 @@ from .snapshots import (
 
 _T = TypeVar("_T")
 _STAMP_AT: Final = 16
-"""Of a record: where its stamp and its flags stand; more of its group follow (shmcache/engine/shm/src/log/record.rs)."""
+"""The offset of the stamp in a log record (shmcache/engine/shm/src/log/record.rs)."""
 
 
 FETCHING: Final = "fetching"

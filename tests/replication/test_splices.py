@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import shutil
 
 import pytest
 
@@ -53,8 +52,7 @@ def test_the_primary_its_replica_and_its_files_are_equal(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
-def test_hyperloglogs_count_as_in_redis(tmp_path):
+def test_hyperloglogs_count_as_in_redis(tmp_path, redis_server_program):
     pick, keys = random.Random(1), [f"visitors{number}" for number in range(6)]
 
     def command():
@@ -73,7 +71,7 @@ def test_hyperloglogs_count_as_in_redis(tmp_path):
             assert [*map(reader.pfcount, keys)] == [*map(peer.client.pfcount, keys)]
 
     with (
-        real_redis("redis-server") as peer,
+        real_redis(redis_server_program) as peer,
         primary(workers=2, data_dir=tmp_path, aof="always") as one,
         shmcache.connect(one.url, timeout=60) as client,
         replica(one, workers=3) as two,
