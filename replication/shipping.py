@@ -68,7 +68,7 @@ class OwnLogs:
         return [int(self.reader.shard_info(shard)[name]) for shard in range(self.shards)]
 
     def entries(self) -> list[int]:
-        """The size of each shard's index: keys, subkeys and tombstones."""
+        """The size of each shard's index: keys, heads and tombstones."""
         return [info["keys"] + info["parts"] + info["tombstones"] for info in map(self.reader.shard_info, range(self.shards))]
 
     def tailer(self, shard: int, name: str, position: int | Literal["oldest"] | None) -> LogTailer:

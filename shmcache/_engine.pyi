@@ -19,6 +19,8 @@ from typing import Any, Final, NamedTuple, final
 LAYOUT_VERSION: Final[int]
 SHORT_LAYOUT_VERSION: Final[int]
 """Of the hints region of a shard that may have short headers."""
+TREE_LAYOUT_VERSION: Final[int]
+"""Of the hints region of a shard that keeps large collections in trees, whatever its headers."""
 RECORDS_VERSION: Final[int]
 """What a receiver of log records declares that it can apply."""
 LOG_VERSION: Final[int]
@@ -1208,7 +1210,7 @@ class Owner:
         """For each mark, the earliest time of such an entry's last use (0: not known). Empty if the policy's marks tell no time."""
     def collection_keys(self, ids: list[int], slots: list[int] | None, max_bytes: int) -> list[bytes | None] | None:
         """The keys of these large collections, as many as fit. None during the walk after a start."""
-    def collection_size(self, id: int, slot: int | None, samples: int) -> tuple[int, int] | None:
+    def collection_size(self, id: int, slot: int | None) -> tuple[int, int] | None:
         """Bytes and elements of a large collection."""
     def enable_huge_pages(self) -> None:
         """Start the thread that makes huge pages of a large shard. The process must not fork afterwards."""
@@ -1244,8 +1246,11 @@ class Owner:
 def retire_region(data_fd: int) -> None:
     """Mark a region whose owner is gone as retired, so that its readers map anew. Raises `LayoutMismatch` if it is not a region."""
 
+def kept_bytes(data_fd: int, hints_fd: int) -> int:
+    """The memory that `release_entries` keeps for the heads and branches of trees. The region must have no writer. Raises `EngineError`."""
+
 def release_entries(data_fd: int, hints_fd: int, start: int, end: int) -> None:
-    """Give back the memory between two places of a retired region's heap; entries that begin there are gone, views stay. Raises `EngineError`."""
+    """Give back the memory between two places of a retired region's heap; all that begins below `end` counts as copied; views, heads and branches stay. Raises `EngineError`."""
 
 def slow_words(command: list[Any]) -> list[bytes]:
     """A command as the slow log has it: at most 32 words of 128 bytes, keys without their database."""
@@ -1348,6 +1353,8 @@ class Survey:
     """Sums of memory by pattern of key. It marks no key as used."""
 
     def __init__(self, reader: Reader, globs: list[bytes], largest: int) -> None: ...
+    def begin_shard(self, shard: int, step: int) -> None:
+        """Find the largest collections, which are counted exactly although only one in `step` entries is sampled."""
     def begin_stretch(self, stretch: int, ticks_ms: list[int]) -> None: ...
     def walk(self, shard: int, first: int, last: int) -> tuple[int | None, list[tuple[int, int]]]:
         """Count a slice of a stretch. Returns where to go on, and (slot, id) of collections to `name`. Raises Busy, Retired."""
@@ -1667,13 +1674,16 @@ class ShardStream:
         flushes: bool = False,
         within: tuple[int, int] | None = None,
         libraries: tuple[Path, Path] | None = None,
+        skips_trees: bool = False,
     ) -> ShardStream:
-        """Without a `tailer` there are only entries: each that exists throughout, at least once.
+        """Without a `tailer` there are only entries: each that exists throughout, at least once, except a member of a large
+        sorted set whose score changes meanwhile.
 
         `slots`: a bitmap that selects the entries, and with `filters_log` the log's records too.
         `libraries`: shard 0 begins with the function libraries of these files, as in `set_library_files`.
         `flushes`: begin with the flushes that a shard with several writers remembers.
-        `within`: of a region that is no longer written to, retired or not, the entries that begin between two places of its heap."""
+        `within`: of a region that is no longer written to, retired or not, the entries and leaves that begin between two places of its heap.
+        `skips_trees`: leave out the elements of large collections."""
     def read(self, max_bytes: int, whole: bool = False) -> StreamFrame:
         """The next records, about `max_bytes`; after the walk only the log. `whole`: as for `LogTailer.poll_frame`.
 

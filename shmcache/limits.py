@@ -201,8 +201,6 @@ SURVEY_GLOBS_MAX: Final = 64
 SURVEY_IDS_MAX: Final = 1024
 SURVEY_KEYS_BYTES_MAX: Final = 1 << 20
 """A worker names so many large collections in one answer, with so many bytes of keys."""
-SURVEY_PARTS_MAX: Final = 256
-"""A worker estimates the size of a large collection from so many parts."""
 LISTED_CLIENTS_MAX: Final = 10_000
 """Of one gateway, for `stats clients`."""
 
@@ -1374,6 +1372,12 @@ SLOT_RANGES_SOFT_MAX: Final = 6_144
 """With more ranges in `slots`, planned moves divide no further block."""
 SLOT_RANGES_MAX: Final = 8_192
 """Of `slots`, and of all queued moves together: about 100 KB each."""
+CONVERSION_SHARD_BYTES: Final = 16 << 20
+"""What a shard may grow by while its subkeys move into trees, which reuse the memory that they free."""
+CONVERSION_LEAF_BYTES: Final = 72
+"""And this much for each subkey that stays a leaf of its own."""
+CONVERSION_PACKED_BYTES_MAX: Final = 512
+"""Larger subkeys stay leaves of their own, as do all at an active-active peer."""
 PROGRESS_LINE_S: Final = 5.0
 """Between two lines of progress in a log, or where stderr is not a terminal."""
 PROGRESS_SAMPLE_S: Final = 1.0

@@ -65,7 +65,7 @@ def check_ready(instance: str, timeout_s: float) -> str:
     lag_ms = links[0]["lag_ms"]
     if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX and (lag_ms is None or lag_ms > STANDBY_LAG_MS_MAX):
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")
-    # After a promotion, the first write to a large collection would block its shard for the rest of the walk.
+    # After a promotion, a write that needs room would block its shard for the rest of the walk.
     with closing(control.Caller()) as caller:
         for record in snapshot.shards:
             if caller.call(control.Call(record.endpoints[0], "stats", {}), timeout_s)["rebuilding"]:

@@ -167,11 +167,13 @@ def _layout_versions(region: str) -> tuple[int | None, int]:
     own = _engine.LAYOUT_VERSION
     with opened(region) as fd:
         try:
-            version = _engine.SHORT_LAYOUT_VERSION if _engine.region_info(fd)["has_short_headers"] else own
+            info = _engine.region_info(fd)
         except _engine.LayoutMismatch:
             # The header begins with the magic (8 bytes) and the version (4 bytes).
             header = os.pread(fd, 12, 0)
             return int.from_bytes(header[8:12], "little") if header[:8].strip(b"\0") else None, own
         except _engine.EngineError:
             return None, own
+    without_trees = _engine.SHORT_LAYOUT_VERSION if info["has_short_headers"] else own
+    version = _engine.TREE_LAYOUT_VERSION if info["has_trees"] else without_trees
     return version, version

@@ -16,7 +16,7 @@ from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.releases import OLDEST_PEER, TOO_OLD, full_restart
+from shmcache.protocol.releases import OLDEST_PEER, RELEASE, TOO_OLD, full_restart
 from shmcache.protocol.shm.names import region_name
 from shmcache.protocol.shm.regions import opened
 from shmcache.server.supervisor import cgroups
@@ -187,8 +187,10 @@ class Running:
         yield checks.check_quota(self.name, self.demand.workers, allowed.cores, throttled, unit, os.cpu_count() or 1)
         yield checks.check_descriptors(self.name, self._processes)
         yield checks.check_swap(self.name, self._swapped_bytes(), unit, allowed.memory_bytes)
-        if self._release >= OLDEST_PEER:
+        if self._release >= RELEASE:
             yield checks.check_releases(self.name, self._processes)
+        elif self._release >= OLDEST_PEER:
+            yield Check(f"release of {self.name}", "warn", "it runs the previous release", full_restart(self.name), command_for(self.name, "stop"))
 
     def _channel_sizes(self) -> list[int]:
         """Workers map no other memfd. Two workers may map the same one."""

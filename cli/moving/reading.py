@@ -45,7 +45,8 @@ class SlotsMoved(ShmcacheError):
 def entries(reader: _engine.Reader, shard: int, dump: Dump, slots: int = ALL_SLOTS) -> Iterator[Record]:
     """The living keys of a shard that are in the mask `slots`. One that is moved while the index grows may come twice, the newer state last."""
     unserved = {slot for slot, bit in enumerate(reversed(f"{ALL_SLOTS ^ slots:b}")) if bit == "1"}
-    stream, patience = _engine.ShardStream(reader, shard), time.monotonic() + _BUSY_S_MAX
+    # DUMP reads each collection atomically. A walk without the log could miss a member whose score changes.
+    stream, patience = _engine.ShardStream(reader, shard, skips_trees=True), time.monotonic() + _BUSY_S_MAX
     while True:
         try:
             frame = stream.read(EXPORT_FRAME_BYTES)

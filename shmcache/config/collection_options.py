@@ -10,7 +10,7 @@ _UNIT: JsonDict = {"unit": "bytes"}
 
 
 class CollectionsConfig(Group):
-    """Size limits of compact collections, which local clients read directly from shared memory. \
+    """Size limits of compact collections, which are stored as single values. \
 The defaults also allow 2 KB of longer elements, except in lists, and sets of 512 integers."""
 
     hash_compact_entries: int = Field(

@@ -53,6 +53,7 @@ def survey(
     with closing(Caller()) as caller:
         for record in snapshot.shards:
             shards.append(shard := _Shard(counter, record, caller, timeout))
+            counter.begin_shard(record.shard, step)
             for number in range(SURVEY_STRETCHES):
                 shard.count(number, *_stretch(number * step + chance.randrange(step), step))
             ranked += shard.largest(largest, step)

@@ -256,9 +256,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("LATENCY", "The only events are `command` and `fast-command`, as the workers execute them."),
     (
         "MEMORY USAGE",
-        "It counts the entry, its index word, and all its parts with their order, "
-        "rounded up to the allocator's size classes. "
-        "For a large collection it samples 5 parts, unless SAMPLES is given.",
+        "It counts the entry, its index word, and all pages of a large collection, "
+        "rounded up to the allocator's size classes. SAMPLES has no effect.",
     ),
     (
         "SLOWLOG GET",

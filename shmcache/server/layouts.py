@@ -14,7 +14,7 @@ from typing import Final
 
 from .. import _engine
 from ..errors import ConfigError, ShmcacheError
-from ..protocol.releases import OLDER, OLDEST_PEER, RELEASE
+from ..protocol.releases import OLDER, OLDEST_PEER, OLDEST_SUPERVISOR, RELEASE
 from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION, Directory
 from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
 from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
@@ -30,7 +30,7 @@ def layouts() -> dict[str, int]:
     """Of this process."""
     return {
         "data": _engine.LAYOUT_VERSION,
-        "entries": _engine.SHORT_LAYOUT_VERSION,
+        "entries": _engine.TREE_LAYOUT_VERSION,
         "log": _engine.LONG_NAMES_LOG_VERSION,
         "directory": DIRECTORY_LAYOUT_VERSION,
         "persistence": PERSISTENCE_LAYOUT_VERSION,
@@ -55,7 +55,7 @@ def check_installed() -> None:
     if changed:
         raise ConfigError(
             f"the currently installed package has a different memory layout or release ({', '.join(changed)}), which "
-            "a rolling restart cannot change: stop the instance and start it again"
+            "a rolling restart cannot change: stop the instance and start it again, in a replica set one node at a time"
         )
 
 
@@ -71,5 +71,5 @@ def _release_of_caller() -> int:
 
 if __name__ == "__main__":
     # Every supervisor compares this field, and then refuses the rolling restart with the remedy.
-    refusal = {"directory": "a release that needs a full restart"} if _release_of_caller() < OLDEST_PEER else {}
+    refusal = {"directory": "a release that needs a full restart"} if _release_of_caller() < OLDEST_SUPERVISOR else {}
     print(json.dumps(layouts() | refusal))

@@ -144,10 +144,12 @@ def test_samples_lie_within_their_intervals(instance, client):
         found = look(instance, sample=2000, seed=seed)
         assert 1700 < found["looked_at"] < 2300
         assert found["largest"][0] == whole["largest"][0] | {"bytes": pytest.approx(truth[b"members"], rel=0.01)}
-        within += sum(abs(row["bytes"] - truth[row["pattern"]]) <= row["bytes_margin"] for row in found["patterns"])
-    print(f"{within} of 500")
-    # The hash seed is the instance's own; these bounds are over four standard deviations from 475.
-    assert 450 <= within <= 495
+        assert rows(found, "bytes")[b"members"] == pytest.approx(truth[b"members"], rel=0.1)
+        sampled = [row for row in found["patterns"] if row["pattern"] != b"members"]
+        within += sum(abs(row["bytes"] - truth[row["pattern"]]) <= row["bytes_margin"] for row in sampled)
+    print(f"{within} of 400")
+    # The hash seed is the instance's own; these bounds are over four standard deviations from 380.
+    assert 358 <= within <= 398
 
 
 def test_a_single_key_is_not_multiplied(instance, client):

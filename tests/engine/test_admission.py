@@ -107,11 +107,13 @@ def test_over_the_limit_exactly_the_commands_of_redis_are_served(
 def test_consumers_drain_a_stream_that_fills_the_memory(owner, policy):
     owner.configure(policy=policy)
     owner.command("XGROUP", "CREATE", "jobs", "g", 0, "MKSTREAM")
-    added = next(count for count in itertools.count() if not attempt(owner, "XADD", "jobs", "*", "f", "v"))
+    added = next(
+        count for count in itertools.count() if not attempt(owner, "XADD", "jobs", "*", "f", "v" * 100)
+    )
     ((_, entries),) = owner.command("XREADGROUP", "GROUP", "g", "me", "STREAMS", "jobs", ">")
     ids = [entry[0] for entry in entries]
     assert len(ids) == added
-    assert not attempt(owner, "XADD", "jobs", "*", "f", "v")
+    assert not attempt(owner, "XADD", "jobs", "*", "f", "v" * 100)
     assert transaction(owner, ["XACK", "jobs", "g", *ids], ["XDEL", "jobs", *ids]) == [added, added]
     assert attempt(owner, "XADD", "jobs", "*", "f", "v")
     owner.verify()

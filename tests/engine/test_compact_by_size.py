@@ -200,7 +200,7 @@ def test_a_new_peer_without_room_has_only_complete_collections(shards, policy):
     settle(shard.owner)
     sizes = [shard.command("SCARD", key) for key in keys]
     assert set(sizes) == ({300} if policy == "noeviction" else {0, 300})
-    assert shard.owner.stats()["parts"] == sum(sizes)
+    assert shard.owner.stats()["parts"] == sizes.count(300)
     shard.owner.verify()
 
 

@@ -48,7 +48,7 @@ def test_a_hash_goes_when_a_read_has_expired_its_last_field(writers):
     writer = writers()
     writer.command("HSETEX", "hash", "PX", 1, "FIELDS", 1, "field", "v")
     time.sleep(0.01)
-    assert writer.command("HGET", "hash", "field") is None
+    assert writer.command("HTTL", "hash", "FIELDS", 1, "field") == [-2]
     settle(writer.owner)
     assert writer.command("EXISTS", "hash") == 0
 

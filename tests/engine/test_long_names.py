@@ -3,9 +3,6 @@
 import random
 from pathlib import Path
 
-import pytest
-
-from shmcache import _engine
 from tests.engine.regions import settle, walk
 from tests.support.differential import exact, pairs, unordered
 from tests.support.region_fixture import FAR_MS, LARGE, load
@@ -76,7 +73,6 @@ def test_the_fixture_opens_as_a_region_and_as_records(both):
         assert one.command("HGET", "hash", name) == b"value"
         assert one.command("SMEMBERS", "set") == [name]
         assert one.command("ZSCORE", "zset", name) == b"1.5"
-    with pytest.raises(_engine.Busy):
-        both.reader.command("SISMEMBER", "set", name)
+    assert both.reader.command("SISMEMBER", "set", name) == 1
     owner.close()
     regions.close()

@@ -7,7 +7,6 @@ from shmcache.cache.encoding import packing
 from shmcache.cache.encoding.values import Codec
 from tests.engine.regions import ErrorReply, execute
 from tests.engine.releasing import MIB, releasing_shard
-from tests.support.tiers import scaled
 
 VALUE_BYTES = 92_000
 
@@ -16,13 +15,11 @@ def codes(results):
     return {result.code for result in results if isinstance(result, ErrorReply)}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("policy", scaled(["allkeys-density"], ["allkeys-density", "allkeys-lru"]))
+@pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru"])
 def test_sadd_evicts_while_another_set_exists(writers, policy):
-    """The roots are two of some 70,000 buckets."""
-    owner = writers(32 * MIB, policy=policy).owner
-    for key in range(scaled(4, 8)):
-        for first in range(0, 250_000, 500):
+    owner = writers(2 * MIB, policy=policy).owner
+    for key in range(6):
+        for first in range(0, 60_000, 500):
             assert execute(owner, [["SADD", key, *range(first, first + 500)]]) == [500]
     assert owner.stats()["evicted"]
 

@@ -22,6 +22,7 @@ from tests.support.region_fixture import (
     SMALL_KEYS,
     TOKEN,
     TOMBSTONES,
+    contents_of,
     load,
 )
 from tests.support.releases import EARLY_RELEASES
@@ -29,7 +30,7 @@ from tests.support.releases import EARLY_RELEASES
 FIXTURES = Path(__file__).parent.parent / "fixtures/regions"
 
 
-@pytest.mark.parametrize("layout", [1, 2])
+@pytest.mark.parametrize("layout", [1, 2, 3])
 def test_a_region_of_each_layout_opens_and_works_on(layout: int):
     """A killed owner left it (layout 1: of fa4f0f5). Logged values are there; large ones can be renamed."""
     regions = load(FIXTURES / f"layout-{layout}.zlib")
@@ -46,7 +47,7 @@ def test_a_region_of_each_layout_opens_and_works_on(layout: int):
     assert [owner.command(*words) for words in (("SCARD", "set"), ("LLEN", "list"), ("ZCARD", "zset"))] == [
         200
     ] * 3
-    assert owner.command("MEMORY", "USAGE", "key:0") == {1: 40, 2: 32}[layout]
+    assert owner.command("MEMORY", "USAGE", "key:0") == {1: 40, 2: 32, 3: 32}[layout]
     # The stamps of small strings lie shortly before that of the last write.
     assert 0 < owner.command("GETSTAMP", "redone")[1] - owner.command("GETSTAMP", "key:0")[1] < 60_000 << 16
     for number in range(0, SMALL_KEYS, 2):
@@ -91,7 +92,7 @@ def test_a_region_of_each_release_opens_with_its_digest(release: str, outcome: s
     owner = _engine.Owner.attach(*regions.descriptors(), commits)
     owner.use_short_headers()
     assert owner.resolved == (TOKEN, commits)
-    assert owner.digest() == json.loads((FIXTURES / f"{release}.json").read_text())[outcome]
+    assert contents_of(regions) == json.loads((FIXTURES / f"{release}.json").read_text())[outcome]
     owner.verify()
     assert owner.stats()["tombstones"] >= TOMBSTONES
     assert regions.reader().mget(["key:1", "key:2"]) == (

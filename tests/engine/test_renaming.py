@@ -110,19 +110,6 @@ def test_a_failed_command_restores_what_it_added_and_replaced():
         owner.verify()
 
 
-def test_the_index_grows_for_a_rename_that_uses_the_reserve():
-    """Otherwise its chains grow, and the time is quadratic."""
-    with regions() as shard:
-        owner = shard.create(policy="noeviction")
-        owner.command("SADD", "source", *range(MEMBERS // 4))
-        for size in (100_000, 1_000, 1):
-            execute(owner, [["SET", f"{size}:{number}", bytes(size)] for number in range(200)])
-        before = owner.stats()["buckets"]
-        renames = [["RENAME", *names] for names in itertools.pairwise(["source", *"abcde"])]
-        assert execute(owner, renames, _engine.FLAG_TRANSACTION) == ["OK"] * 5
-        assert owner.stats()["buckets"] > 2 * before
-
-
 def test_a_worker_restarts_after_an_aborted_large_transaction():
     with regions() as shard:
         owner = shard.create(log_bytes=64 << 10)

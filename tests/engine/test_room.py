@@ -225,13 +225,12 @@ def test_a_full_shard_refuses_no_deadline(regions):
 
 
 def test_memory_of_deleted_collections_is_there_for_strings(regions):
-    """The index shrinks with its keys: what large sets took can hold one string, and walks skip nothing that is empty."""
     owner = regions.create(16 * MB, capacity_bytes=16 * MB, log_bytes=8 * MB)
     empty = owner.stats()
     for number in range(4):
         for start in range(0, 25_000, 5000):
             owner.command("SADD", b"set:%d" % number, *[b"%d" % member for member in range(start, start + 5000)])
-    assert owner.stats()["buckets"] > 14_000
+    assert owner.stats()["used_bytes"] > empty["used_bytes"] + MB // 2
     owner.command("DEL", *[b"set:%d" % number for number in range(4)])
     while owner.tick():
         pass

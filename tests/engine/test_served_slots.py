@@ -47,7 +47,7 @@ class Node:
 
     @property
     def stored(self) -> int:
-        """Keys and subkeys in memory, served or not. `stats` brings the header up to date."""
+        """Keys and heads in memory, served or not. `stats` brings the header up to date."""
         self.owner.stats()
         info = self.reader.shard_info(0)
         return info["keys"] + info["parts"]
@@ -310,7 +310,7 @@ def test_a_replica_frees_imported_subkeys_without_a_root_like_its_primary(nodes:
     for node in (target, replica):
         node.serve(ALL_SLOTS)
         settle(node.owner)
-    assert target.stored == replica.stored == 601
+    assert target.stored == replica.stored == 2
 
 
 def test_imported_subkeys_wait_for_their_root(nodes: Nodes):
@@ -325,7 +325,7 @@ def test_imported_subkeys_wait_for_their_root(nodes: Nodes):
     target.owner.import_records(roots[MOVER], SLOTS)
     target.serve(ALL_SLOTS)
     settle(target.owner)
-    assert (target.command("HLEN", MOVER), target.stored) == (600, 601)
+    assert (target.command("HLEN", MOVER), target.stored) == (600, 2)
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
@@ -336,13 +336,13 @@ def test_a_drop_takes_slices_and_few_records(nodes: Nodes, writers: Writers, is_
     before = node.writer.news()
     node.serve(KEPT)
     assert not node.owner.drop_slots(SLOTS, 0)
-    assert 500 < node.stored < 1601
+    assert 500 < node.stored < 1002
     with pytest.raises(_engine.CommandError, match="still being dropped"):
         node.owner.import_records(b"", SLOTS)
     begin = node.writer.news()
     replica.owner.apply(before + begin)
     settle(replica.owner)
-    assert replica.stored == 1601, "it still serves the slots"
+    assert replica.stored == 1002, "it still serves the slots"
     replica.serve(KEPT)
     settle(replica.owner)
     if is_killed:

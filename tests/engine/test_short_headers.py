@@ -22,6 +22,9 @@ def made() -> Iterator[Regions]:
         yield one
 
 
+VERSIONS = [1, _engine.TREE_LAYOUT_VERSION, 1]
+
+
 def versions(one: Regions) -> list[int]:
     return [
         int.from_bytes(os.pread(descriptor, 8, 8), "little") for descriptor in (one.data, one.hints, one.log)
@@ -50,20 +53,20 @@ def test_every_size_near_a_boundary(writers: Writers, made: Regions):
 
 
 def test_a_shard_changes_its_layout_once(made: Regions):
-    """Only the hints say version 2, also after they were overwritten. Later owners keep it."""
+    """Only the hints have a later version, also after they were overwritten. Short headers stay on."""
     owner = made.create(short_headers=False)
     owner.command("SET", "long", "value")
     del owner
     owner = made.attach()
-    assert versions(made) == [1, 1, 1]
+    assert versions(made) == VERSIONS
     owner.use_short_headers()
     owner.command("SET", "short", "value")
-    assert versions(made) == [1, _engine.SHORT_LAYOUT_VERSION, 1]
+    assert versions(made) == VERSIONS
     digest = owner.digest()
     del owner
     os.pwrite(made.hints, bytes(16), 0)
     owner = made.attach()
     owner.use_short_headers()
-    assert (versions(made), owner.digest()) == ([1, _engine.SHORT_LAYOUT_VERSION, 1], digest)
+    assert (versions(made), owner.digest()) == (VERSIONS, digest)
     assert owner.command("MEMORY", "USAGE", "long") - owner.command("MEMORY", "USAGE", "short") == 8
     assert made.reader().mget(["long", "short"]) == [b"value"] * 2

@@ -77,7 +77,9 @@ def test_a_promotion_still_frees_elements_whose_key_never_came(writers):
     restart(replica, 1)
     replica.owner.configure(replica=False)
     finish(replica)
-    assert 0 < sum(replica.command("SCARD", key) for key in KEYS) == replica.owner.stats()["parts"] < before
+    assert (
+        0 < sum(replica.command("SCARD", key) > 0 for key in KEYS) == replica.owner.stats()["parts"] < before
+    )
 
 
 @pytest.mark.parametrize(
@@ -129,9 +131,8 @@ def test_a_renamed_collection_keeps_its_elements(writers, kind):
         assert lengths(writer, kind, [key + "2" for key in KEYS]) == {ELEMENTS}
 
 
-@pytest.mark.parametrize("knows_orders", [False, True])
 @pytest.mark.parametrize("share", [0.3, 0.6, 1])
-def test_a_full_sync_continues_with_renamed_collections(writers, share, knows_orders):
+def test_a_full_sync_continues_with_renamed_collections(writers, share):
     primary = filled(writers(), "set")
     primary.command("SADD", "other", LONG)
     replica = replica_of(primary, writers)
@@ -143,8 +144,6 @@ def test_a_full_sync_continues_with_renamed_collections(writers, share, knows_or
     first = int(len(frames) * share)
     replica.owner.apply(b"".join(frames[:first]))
     restart(replica)
-    if knows_orders:
-        replica.command("SCARD", "other")
     for records in frames[first:]:
         replica.owner.apply(records)
         replica.owner.tick(0)
@@ -167,19 +166,6 @@ def test_a_replica_of_a_peer_removes_the_keys_that_both_peers_have_emptied():
         link.drain()
         replica.settle()
         assert [site("EXISTS", "key") for site in (one, two, replica)] == [0, 0, 0]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("node", [0, 1])
-def test_eviction_takes_a_whole_collection(writers, node):
-    """The short search for a victim misses the only key, which is one of very many entries."""
-    writer = writers(64 << 20, policy="allkeys-lru", node=node)
-    execute(writer.owner, additions("set", "key", range(250_000), 8))
-    writer.owner.set_limit(writer.owner.stats()["used_bytes"])
-    restart(writer)
-    writer.command("SET", "new", "v" * 5000)
-    finish(writer)
-    assert (writer.command("EXISTS", "key"), writer.owner.stats()["parts"]) == (0, 0)
 
 
 def test_a_write_that_cannot_fit_evicts_nothing(writers):

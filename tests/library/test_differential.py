@@ -82,11 +82,12 @@ OF_EVERY_READ = """
     SMISMEMBER set a no; SRANDMEMBER set; STRLEN s; SUBSTR s 0 1; TOUCH s t; TTL no; TYPE z; ZCARD z;
     ZCOUNT z 0 9; ZLEXCOUNT z - +; ZMSCORE z a no; ZRANDMEMBER z 1 WITHSCORES; ZRANGE z 0 -1 WITHSCORES;
     ZRANGEBYLEX z - +; ZRANGEBYSCORE z 0 9 WITHSCORES; ZRANK z a WITHSCORE; ZREVRANGE z 0 -1;
-    ZREVRANGEBYLEX z + -; ZREVRANGEBYSCORE z 9 0; ZREVRANK z a; ZSCORE z a; UNCOUNTED s GETSTAMP
+    ZREVRANGEBYLEX z + -; ZREVRANGEBYSCORE z 9 0; ZREVRANK z a; ZSCORE z a; UNCOUNTED s GETSTAMP;
+    HSCAN h 0; SSCAN set 0; ZSCAN z 0; XLEN x; XRANGE x - +; XREVRANGE x + - COUNT 1
 """.split(";")
 EVERY_TYPE = """
     SET s hello EX 1000; SET t help; HSET h a 1; RPUSH l a b; SADD set a; ZADD z 1.5 a; PFADD p a b;
-    GEOADD g 13.3 38.1 a 15.1 37.5 b
+    GEOADD g 13.3 38.1 a 15.1 37.5 b; XADD x 1 a 1; XADD x 2 b 2
 """.split(";")
 
 
@@ -113,6 +114,5 @@ def test_large_collections_and_values_equal_the_ports(connect):
     )
     port = connect([b"HSET", b"h", *pairs], [b"ZADD", b"z", *pairs], [b"SET", b"s", value], greets=False)
     ours = connect()
-    for command in ("HGET h 7", "HMGET h 1 no 2", "ZSCORE z 9", "GET s"):
+    for command in ("HGET h 7", "HMGET h 1 no 2", "ZSCORE z 9", "ZRANGE z 5 7", "HGETALL h", "GET s"):
         assert ours.locally(command) == port.ask(command)
-    assert ours.remotely("ZRANGE z 5 7", "needs the worker") == [b"5", b"6", b"7"]

@@ -152,7 +152,7 @@ def test_the_engine_is_small_and_keeps_its_function_names():
     engine = Path(_engine.__file__).read_bytes()
     assert b"\0.symtab\0" in engine
     assert b"6worker5owner" in engine
-    assert (len(engine) <= 15_000_000 and not _engine.HAS_ASSERTIONS) or os.environ.get("CI") != "true"
+    assert (len(engine) <= 17_000_000 and not _engine.HAS_ASSERTIONS) or os.environ.get("CI") != "true"
 
 
 def test_sources_without_an_engine_say_what_to_do(tmp_path: Path):

@@ -213,9 +213,10 @@ def test_a_replica_that_was_away_during_a_downgrade_takes_a_full_sync(previous: 
             wait_equal(one, two)
             two.stop()
             splices.update(client, random.Random(1), 2)
+        keeper_call(one, "save")
         one.stop()
         one.prefix = served_by(previous)
-        one.start()
+        begin_cold(one)
         two.start()
         wait_equal(one, two)
 

@@ -1,12 +1,15 @@
-"""Servers of this release and the previous one: role changes, rolling restarts and rollbacks."""
+"""Servers of this release and the previous one: role changes, refused rolling restarts and rollbacks."""
 
+import os
+import signal
+import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 import shmcache
 from cli.replication import relay_call
+from tests.persistence.calls import keeper_call
 from tests.procedures import data
 from tests.replication.pairs import role, wait_caught_up, wait_equal
 from tests.replication.survival import switch_over, takes_writes
@@ -58,7 +61,8 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, previous):
         restart(a, old, reboots=True)
         check(b, a)
 
-        restart(b, old, reboots=False)
+        keeper_call(b, "save")
+        restart(b, old, reboots=True)
         check(b, a)
         switch_over(b, a.name)
         check(a, b)
@@ -73,22 +77,30 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, previous):
 
 
 @pytest.mark.parametrize("is_upgrade", [True, False])
-def test_a_rolling_restart_goes_to_the_other_release_and_back(tmp_path, previous, is_upgrade):
-    """The supervisor stays, so it runs beside all other kinds of process of the other release."""
+def test_a_rolling_restart_to_the_other_release_is_refused(tmp_path, previous, is_upgrade):
     first, other = (previous, sys.executable) if is_upgrade else (sys.executable, previous)
     installation = Installation(tmp_path, first)
-    options = {"resp": "127.0.0.1:0", "relay_listen": "tcp://127.0.0.1:0", "channels": True}
-    with instance_folder(workers=2, prefix=installation.prefix, data_dir=tmp_path / "d", **options) as node:
-        expected = data.fill(node.start(), databases=(0, 9))
-        for python in (other, first):
-            installation.install(python)
-            assert not words.shmcache("restart", "--rolling", node.name).returncode
-            maps = Path(f"/proc/{node.worker_pid(0)}/maps").read_text()
-            assert (shmcache._engine.__file__ in maps) == (python == sys.executable)
-            assert data.state(node) == expected
-            with shmcache.connect(node.tcp, timeout=WAIT_S) as client:
-                assert (
-                    client.pipeline(transaction=True).mset({"a": 1, "b": 2}).delete("a", "b").execute()[1]
-                    == 2
-                )
-        assert "child died" not in node.log()
+    with instance_folder(workers=2, prefix=installation.prefix) as node:
+        expected, children = data.fill(node.start()), node.child_pids()
+        installation.install(other)
+        done = words.shmcache("restart", "--rolling", node.name)
+        assert done.returncode
+        assert b"stop the instance and start it again" in b" ".join(done.stderr.split())
+        assert (node.child_pids(), data.state(node)) == (children, expected)
+        advice = b" ".join(words.shmcache("doctor", node.name).stdout.split())
+        assert (b"with a full restart" in advice) == is_upgrade
+
+
+def test_a_new_worker_converts_nothing_under_the_previous_supervisor(tmp_path, previous):
+    installation = Installation(tmp_path, previous)
+    with instance_folder(prefix=installation.prefix, ephemeral=False) as node:
+        expected = data.fill(node.start())
+        # Until a rolling restart, the supervisor forks its children, so they run its own release.
+        command = [previous, "-P", "-m", "shmcache.cli", "restart", "--rolling", node.name]
+        subprocess.run(command, check=True)
+        installation.install(sys.executable)
+        os.kill(node.worker_pid(0), signal.SIGKILL)
+        wait_until(lambda: "with a full restart" in node.log(), WAIT_S, "the new worker's refusal")
+        node.stop()
+        installation.install(previous)
+        assert data.state(node.start()) == expected

@@ -159,22 +159,13 @@ def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout:
 
 @pytest.mark.slow
 @early
-def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
-    values = {b"key:%d" % number: b"%d" % number for number in range(5000)}
-    with instance_folder(workers=2, ephemeral=False) as instance:
-        with shmcache.connect(instance.start().url, timeout=60) as client:
-            client.mset(values)
-            client.hset("hash", mapping=values)
-            expected = data.fill(instance, databases=(0, 9))
-            # The old release knows no databases, and counts the keys of both.
-            with shmcache.connect(instance.url, timeout=60, db=9) as other:
-                keys = client.dbsize() + other.dbsize()
+def test_the_old_server_refuses_the_regions_even_with_layout_1(old: str):
+    with instance_folder(workers=2, ephemeral=False, layout=1) as instance:
+        expected = data.fill(instance.start())
         assert instance.stop() == 0
-        assert instance.start(layout=1).stop() == 0
         del instance.options["layout"]
         instance.prefix = served_by(old)
-        program = "import sys, shmcache; c = shmcache.connect(sys.argv[1]); print(c.dbsize(), c.hlen('hash'))"
-        assert output(old, program, instance.start().url).split() == [str(keys), str(len(values))]
-        assert instance.stop() == 0
+        with pytest.raises(AssertionError, match="layout version 3"):
+            instance.start()
         instance.prefix = []
         assert data.state(instance.start()) == expected

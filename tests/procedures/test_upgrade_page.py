@@ -1,9 +1,12 @@
 """Upgrades from the previous release and back, as upgrade.md says, with a comparison of all data."""
 
+import subprocess
+
 import pytest
 
 import shmcache
 from tests.cluster.test_mixed_releases import patch
+from tests.persistence.calls import keeper_call
 from tests.procedures.data import WAIT_S, fill, state
 from tests.replication.pairs import wait_equal
 from tests.support import words
@@ -40,7 +43,46 @@ def test_a_downgrade_with_a_data_directory(tmp_path, release):
             patch(client)
             patch(client)
         expected = state(node)
+        keeper_call(node, "save")
+        assert node.stop() == 0
         node.prefix = served_by(release_python(release))
-        for is_cold in (False, True):
-            assert node.stop() == 0
-            assert state(node.start(cold=is_cold)) == expected
+        assert state(node.start()) == expected
+        assert "layout version 3" in node.log()
+
+
+READER = """
+import hashlib, sys, shmcache
+client = shmcache.connect(sys.argv[1], timeout=60)
+lines = "HGETALL hash", "HLEN hash", "SCARD set", "ZRANGE zset 0 -1", "LRANGE list 0 -1", "XRANGE stream - +"
+reads = [line.split() for line in lines]
+for _ in sys.stdin:
+    found = [client.execute_command(name, f"first:{kind}:large", *rest) for name, kind, *rest in reads]
+    fields, members = sorted(found[0].items()), sorted(client.smembers("first:set:large"))
+    assert all(client.hget("first:hash:large", field) == value for field, value in fields)
+    assert all(client.sismember("first:set:large", member) for member in members)
+    assert None not in client.zmscore("first:zset:large", found[3])
+    found += [members, client.xpending("first:stream:large", "group")]
+    print(len(fields), hashlib.sha256(repr([fields, *found[1:]]).encode()).hexdigest(), flush=True)
+"""
+
+
+@pytest.mark.parametrize("options", [{}, {"layout": 1}, {"node": 1}], ids=str)
+def test_a_warm_restart_converts_large_collections_under_an_attached_client(release, options):
+    python = release_python(release)
+    with instance_folder(workers=2, prefix=served_by(python), ephemeral=False, **options) as node:
+        expected = fill(node.start())
+        command = [python, "-P", "-c", READER, node.url]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as reader:
+
+            def answers():
+                print(file=reader.stdin, flush=True)
+                return reader.stdout.readline()
+
+            before = answers()
+            assert before.startswith("150 ")
+            node.prefix = []
+            for _ in range(2):
+                assert node.stop() == 0
+                assert state(node.start()) == expected
+                assert answers() == before
+        assert node.log().count("converting large collections") == 1

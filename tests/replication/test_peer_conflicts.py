@@ -234,7 +234,7 @@ def test_a_full_peer_evicts_large_collections_and_frees_their_subkeys():
         assert a.total("evicted") > 50
         for site in (a, b):
             site.owners[0].verify()
-            assert site.total("parts") == 10 * site("DBSIZE") > 1000
+            assert site.total("parts") == site("DBSIZE") > 100
 
 
 def test_the_expiry_of_the_last_known_field_keeps_a_concurrent_field(peers):

@@ -23,7 +23,8 @@ def test_a_read_that_kills_its_worker_is_not_repeated_after_a_hang_up(is_sent_by
         running_instance(workers=1, resp="127.0.0.1:0", prefix=cap) as instance,
         redis.Redis(port=instance.resp_port, retry=None) as client,
     ):
-        client.sadd("set", bytes(MB))
+        client.mset({"big:0": bytes(MB)})
+        client.rpush("ids", *[0] * 500)
         generation, worker = instance.snapshot().shards[0].generation, instance.worker_pid()
         leaver = Wire(instance.resp_port)
         with leaver.socket:
@@ -31,7 +32,7 @@ def test_a_read_that_kills_its_worker_is_not_repeated_after_a_hang_up(is_sent_by
             if is_sent_by_python:
                 suspend(worker)
             with stopped(instance.child_pid("gateway")):
-                leaver.send(b"SRANDMEMBER set -500\r\n").socket.shutdown(socket.SHUT_WR)
+                leaver.send(b"SORT_RO ids GET big:*\r\n").socket.shutdown(socket.SHUT_WR)
                 if is_sent_by_python:
                     # No worker has taken the read, so its first attempt is Python's.
                     os.kill(worker, signal.SIGKILL)

@@ -344,13 +344,14 @@ def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_trans
     cap = ["prlimit", f"--data={450 * MB}", "--core=0"]
     with running_instance(workers=1, resp="127.0.0.1:0", prefix=cap) as instance:
         client, stop, results = redis.Redis(port=instance.resp_port, retry=None), threading.Event(), []
-        client.sadd("set", bytes(MB))
+        client.mset({"big:0": bytes(MB)})
+        client.rpush("ids", *[0] * 500)
         client.rpush("list", *range(1_000))
 
         def read_on():
             with redis.Redis(port=instance.resp_port, retry=None) as other:
                 while not stop.is_set():
-                    results.extend(other.pipeline(False).lindex("list", 7).execute(raise_on_error=False))
+                    results.extend(other.pipeline().lindex("list", 7).execute(raise_on_error=False))
 
         threads = [threading.Thread(target=read_on) for _ in range(4)]
         for thread in threads:
@@ -358,8 +359,8 @@ def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_trans
         try:
             wait_until(lambda: results)
             generation = instance.snapshot().shards[0].generation
-            with pytest.raises(redis.ResponseError, match=r"died repeatedly during .*SRANDMEMBER"):
-                client.pipeline(is_transaction).srandmember("set", -500).execute()
+            with pytest.raises(redis.ResponseError, match=r"died repeatedly during .*SORT_RO"):
+                client.pipeline(is_transaction).execute_command("SORT_RO", "ids", "GET", "big:*").execute()
             assert client.lindex("list", 7) == b"7"
         finally:
             stop.set()
@@ -368,7 +369,7 @@ def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_trans
             client.close()
         assert instance.snapshot().shards[0].generation == generation + 2
         assert {*results} == {b"7"}
-        assert re.search("SRANDMEMBER.*workers die in it", instance.log())
+        assert re.search("SORT_RO.*workers die in it", instance.log())
 
 
 def test_a_pop_over_the_reply_limit_keeps_its_element():

@@ -1,4 +1,4 @@
-"""Parallel reads, batched sockets, huge arguments and look-ahead change no reply and no order."""
+"""Local reads, batched sockets, huge arguments and look-ahead change no reply and no order."""
 
 import contextlib
 import errno
@@ -10,7 +10,6 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -26,7 +25,7 @@ from tests.support.signals import stopped
 
 OK = "+OK"
 ELEMENTS = [b"%0100d" % number for number in range(700)]
-"""Too much for a compact collection, so only the worker can list them."""
+"""Too much for a compact collection."""
 LARGE = {
     "list": ("RPUSH", *ELEMENTS),
     "set": ("SADD", *ELEMENTS),
@@ -117,138 +116,7 @@ def connect(server):
         yield connect
 
 
-# Parallel reads
-
-
-@pytest.fixture
-def behind_slow_read(server, keys, connect):
-    """Pipelines commands behind a read of shard 0, which takes effect only after the block."""
-
-    @contextlib.contextmanager
-    def behind(client, *commands, before=()):
-        other = connect()
-        client(*on(keys[0], LARGE["list"]))
-        client.pipeline(*before)
-        with stopped(server.worker_pid(0)):
-            client.send(("LRANGE", keys[0], 0, 0), *commands)
-            # These share the thread and its channels, so whatever runs early has run by their end.
-            for key in keys[1:] * 2:
-                other("DEL", key + "missing")
-            yield
-        assert client.reply() == ELEMENTS[:1]
-
-    return behind
-
-
-CHANGES = {
-    "string": (("SET", 1), ("GET",), ("SET", 2)),
-    "counter": (("SET", 1), ("MGET",), ("INCR",)),
-    "bit": (("SET", "a"), ("GET",), ("SETBIT", 0, 1)),
-    "missing": (("DEL",), ("EXISTS",), ("SET", 1)),
-    "deleted": (("SET", 1), ("GET",), ("DEL",)),
-    "deadline": (("SET", 1, "EX", 1000), ("EXPIRETIME",), ("EXPIRE", 5000)),
-    "wrong type": (("SADD", 1), ("GET",), ("SET", 1)),
-    "small hash": (("HSET", "a", 1), ("HGETALL",), ("HSET", "a", 2)),
-    "list element": (LARGE["list"], ("LRANGE", 350, 350), ("LSET", 350, ELEMENTS[0])),
-    "list length": (LARGE["list"], ("LLEN",), ("RPUSH", 1)),
-    "list deleted": (LARGE["list"], ("LRANGE", 0, 0), ("UNLINK",)),
-    "set": (LARGE["set"], ("SMEMBERS",), ("SREM", ELEMENTS[5])),
-    "set member": (LARGE["set"], ("SISMEMBER", "new"), ("SADD", "new")),
-    "hash": (LARGE["hash"], ("HVALS",), ("HSET", ELEMENTS[5], 2)),
-    "hash field": (LARGE["hash"], ("HGET", ELEMENTS[5]), ("HINCRBY", ELEMENTS[5], 1)),
-    "zset": (LARGE["zset"], ("ZRANGE", 0, 0), ("ZADD", 0, ELEMENTS[5])),
-    "zset score": (LARGE["zset"], ("ZSCORE", ELEMENTS[5]), ("ZINCRBY", 1, ELEMENTS[5])),
-}
-
-
-@pytest.mark.parametrize("database", [0, 1])
-@pytest.mark.parametrize("case", CHANGES)
-def test_a_later_read_never_shows_an_earlier_state(connect, keys, behind_slow_read, case, database):
-    create, read, change = (on(keys[1], command) for command in CHANGES[case])
-    reader, writer = connect(database), connect(database)
-    _, old = writer.pipeline(create, read)
-    with behind_slow_read(reader, read, ("GET", keys[2]), read):
-        _, new = writer.pipeline(change, read)
-    assert new != old
-    assert reader.replies(3) == [new, None, new]
-
-
-BETWEEN = {
-    "skipped reply": ([("CLIENT", "REPLY", "SKIP"), ("GET", "a")], []),
-    "arity": ([("GET", "a", "b"), ("HGET", "a")], ["-ERR"] * 2),
-    "argument": ([("LRANGE", "a", "b", "c")], ["-ERR"]),
-    "unknown": ([("NOTHING", "a")], ["-ERR"]),
-    "several keys": ([("MGET", "a", "b", "c")], [[None] * 3]),
-    "many reads": ([("GET", "a")] * 300, [None] * 300),
-}
-
-
-@pytest.mark.parametrize("case", BETWEEN)
-def test_reads_keep_their_order_around_other_commands(connect, keys, behind_slow_read, case):
-    commands, replies = BETWEEN[case]
-    reader = connect()
-    with behind_slow_read(reader, ("GET", keys[1]), *commands, ("GET", keys[2])):
-        assert connect()("MSET", keys[1], 1, keys[2], 2) == OK
-    assert reader.replies(len(replies) + 2) == [b"1", *replies, b"2"]
-
-
-def test_only_the_first_of_parallel_reads_is_skipped(connect, keys):
-    client = connect()
-    client.pipeline(*(on(key, LARGE["list"]) for key in keys))
-    client.send(
-        ("CLIENT", "REPLY", "SKIP"), *(("LRANGE", key, at, at) for at, key in enumerate(keys)), ("PING",)
-    )
-    assert client.replies(3) == [[ELEMENTS[1]], [ELEMENTS[2]], "+PONG"]
-
-
-def test_a_tracked_read_keeps_its_place_behind_an_untracked_one(connect, keys, behind_slow_read):
-    reader = connect()
-    before = [("CLIENT", "TRACKING", "ON", "OPTOUT"), ("CLIENT", "CACHING", "NO")]
-    with behind_slow_read(reader, ("GET", keys[1]), before=before):
-        connect()("SET", keys[1], 1)
-    assert reader.reply() == b"1"
-
-
-def test_a_later_read_does_not_show_a_key_that_had_expired(server, connect, keys):
-    reader, other = connect(), connect()
-    other.pipeline(on(keys[0], LARGE["list"]), ("SET", keys[1], 1, "PX", 150))
-    expired = time.time() + 0.16
-    # A running worker would soon delete the key, which is a write.
-    with stopped(server.worker_pid(1)):
-        with stopped(server.worker_pid(0)):
-            reader.send(("LRANGE", keys[0], 0, 0), ("GET", keys[1]))
-            wait_until(lambda: time.time() > expired)
-        other("DEL", keys[0] + "missing")
-    assert reader.replies(2) == [ELEMENTS[:1], None]
-
-
-def test_a_later_read_does_not_show_a_field_that_had_expired(server, connect, keys):
-    reader, other = connect(), connect()
-    other.pipeline(on(keys[0], LARGE["list"]), on(keys[1], LARGE["hash"]))
-    deadline_ms = int(time.time() * 1000) + 150
-    other("HPEXPIREAT", keys[1], deadline_ms, "FIELDS", 1, ELEMENTS[0])
-    other("SET", keys[2], 1, "PXAT", deadline_ms + 10)
-    with contextlib.ExitStack() as later:
-        with stopped(server.worker_pid(0)):
-            reader.send(("LRANGE", keys[0], 0, 0), ("GET", keys[2]), ("HKEYS", keys[1]))
-            for _ in range(2):
-                other("DEL", keys[1] + "missing")
-            # A running worker would soon delete the field, which is a write.
-            later.enter_context(stopped(server.worker_pid(1)))
-            wait_until(lambda: other("GET", keys[2]) is None)
-        other("DEL", keys[0] + "missing")
-    _, marker, fields = reader.replies(3)
-    assert (marker, len(fields)) == (None, len(ELEMENTS) - 1)
-
-
-def test_a_later_read_counts_a_member_that_an_earlier_one_has_seen(connect, keys, behind_slow_read):
-    reader, writer, other = connect(), connect(), connect()
-    writer(*on(keys[1], LARGE["set"]))
-    with behind_slow_read(reader, ("SISMEMBER", keys[1], 0), ("SCARD", keys[1])):
-        # Its first members are visible long before the set's root changes.
-        writer.send(("SADD", keys[1], *range(100_000)))
-        wait_until(lambda: other("SISMEMBER", keys[1], 0), pause_s_max=0)
-    assert reader.replies(2) == [1, len(ELEMENTS) + writer.reply()]
+# Reads of large collections
 
 
 def test_large_replies_after_small_ones_stay_within_the_output_limit(connect, keys):
@@ -264,30 +132,14 @@ def test_large_replies_after_small_ones_stay_within_the_output_limit(connect, ke
         assert other("CONFIG", "SET", *setting) == OK
 
 
-def test_a_write_does_not_overtake_parallel_reads(connect, keys, behind_slow_read):
-    client, other = connect(), connect()
-    with behind_slow_read(client, ("GET", keys[1]), ("INCR", keys[1]), ("GET", keys[1])):
-        assert other("INCR", keys[1]) == 1
-    assert client.replies(3) == [b"1", 2, b"2"]
-
-
-def test_reads_of_large_lists_share_frames(connect, keys):
+def test_reads_of_large_lists_need_no_frames(connect, keys):
     client = connect()
-    client.pipeline(*(on(key, LARGE["list"]) for key in keys))
+    client.pipeline(*(("RPUSH", key, *ELEMENTS) for key in keys))
     before = client.frames()
     assert client.pipeline(*(("LRANGE", keys[at % 3], at, at) for at in range(100))) == [
         [one] for one in ELEMENTS[:100]
     ]
-    assert 3 <= client.frames() - before <= 20
-
-
-def test_one_write_does_not_cost_a_frame_for_each_later_read(connect, keys, behind_slow_read):
-    client = connect()
-    before = client.frames()
-    with behind_slow_read(client, *[("GET", keys[1])] * 100):
-        connect()("SET", keys[1], 1)
-    assert client.replies(100) == [b"1"] * 100
-    assert client.frames() - before <= 30
+    assert client.frames() - before < 3
 
 
 # Multi-key reads behind writes

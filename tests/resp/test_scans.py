@@ -76,7 +76,9 @@ def test_zscan_returns_each_member_once_while_scores_rise_or_fall(ours, size):
 @pytest.mark.parametrize("size", SIZES)
 def test_zscan_ends_although_the_key_is_rebuilt_before_each_step(ours, size):
     names = fill(ours, "ZSCAN k", size)
-    assert set(scan(ours, "ZSCAN k", lambda _: [["ZUNIONSTORE", "k", "1", "k"]], calls_max=100)) == set(names)
+    assert set(scan(ours, "ZSCAN k", lambda _: [["ZUNIONSTORE", "k", "1", "k"]], calls_max=size)) == set(
+        names
+    )
 
 
 def test_many_clients_can_be_in_a_zscan(ours):

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from shmcache.errors import ConfigError
+from shmcache.errors import ConfigError, NoSpace
 from shmcache.server.layouts import check_installed, layouts
+from shmcache.server.supervisor.startup_data.conversion import check_room
 from tests.support.instance import instance_folder
 
 OF_THE_FIRST_RELEASE = {"data", "directory", "persistence", "replication"}
@@ -44,6 +45,14 @@ def test_not_back_to_a_release_before_the_previous_one(tmp_path: Path, monkeypat
     install({name: version for name, version in layouts().items() if name != "release"}, tmp_path, monkeypatch)
     with pytest.raises(ConfigError, match=r"release 4 -> older\)"):
         check_installed()
+
+
+@pytest.mark.parametrize(("node", "needed_mb"), [(0, 16 + 9), (1, 16 + 72)])
+def test_a_conversion_needs_room_for_the_subkeys_that_stay_single(node: int, needed_mb: int) -> None:
+    headers = [{"node": node, "parts": 1 << 20, "used_bytes": 64 << 20}] * 2
+    check_room(headers, 2 * needed_mb << 20)
+    with pytest.raises(NoSpace, match="converting the large collections"):
+        check_room(headers, (2 * needed_mb << 20) - 1)
 
 
 def test_a_start_with_layout_1_converts_the_data_once() -> None:

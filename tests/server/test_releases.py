@@ -23,7 +23,7 @@ from shmcache.server.worker import process
 def report(settings, **fields):
     role.report(settings, **{name: fields[name] for name in fields.keys() - {"release"}})
 
-process.report, role.check_instance = report, lambda *_: None
+process.report, role.check_supervisor = report, lambda *_: None
 """
 REMEDY = "too old for shmcache .* full restart"
 

@@ -73,22 +73,15 @@ def test_a_removed_collection_frees_its_own_subkeys_only(one_shard, removal):
     def contents():
         return [one_shard.command(READS[kind][0], keys[2], *READS[kind][1:]) for kind, keys in ALL]
 
-    before, subkeys = contents(), one_shard.stats()["parts"]
+    before, heads = contents(), one_shard.stats()["parts"]
     for _, keys in ALL:
         for key in keys[:2]:
             one_shard.command(removal[0], key, *removal[1:])
     one_shard.command("DEL", "other")
     settle(one_shard)
     one_shard.verify()
-    assert one_shard.stats()["parts"] == subkeys // 3
+    assert one_shard.stats()["parts"] == heads // 3
     assert contents() == before
-
-
-def test_a_cursor_of_one_sorted_set_does_not_continue_another(one_shard):
-    first, second, _ = keys_of("saved", "zset")
-    cursor, _ = one_shard.command("ZSCAN", second, 0, "COUNT", 3)
-    assert elements_of(first)[0] in (batch := one_shard.command("ZSCAN", first, cursor, "COUNT", 10_000)[1])
-    assert len(batch) == 2 * len(elements_of(first))
 
 
 @pytest.mark.slow

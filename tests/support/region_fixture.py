@@ -3,6 +3,7 @@
 `tests/engine/test_old_regions.py` opens them. Run it only with the engine of the release that the file stands for.
 """
 
+import hashlib
 import json
 import os
 import sys
@@ -100,6 +101,19 @@ def _write_every_kind(owner: _engine.Owner) -> None:
         owner.command("DEL", f"deleted:{number}")
 
 
+def contents_of(regions: Regions) -> str:
+    """A digest of all keys and elements that no release's layout affects. Only a peer's elements count with their stamps."""
+    stream, found, is_walked = _engine.ShardStream(regions.reader(), 0), set(), False
+    while not is_walked:
+        frame = stream.read(1 << 20)
+        is_walked = frame.is_walked
+        for record in _engine.decode_records(frame.records):
+            stamp = record.stamp if record.node or record.type != "part" else 0
+            if record.kind == "set":
+                found.add((record.key, record.value, record.type, record.expiry_ms, stamp, record.node))
+    return hashlib.sha256(msgpack.packb(sorted(found))).hexdigest()
+
+
 def write_release(path: Path) -> None:
     """Every kind of entry, then a kill with a prepared transaction. A JSON file has the release's digests for both outcomes."""
     regions = Regions.anonymous()
@@ -112,7 +126,9 @@ def write_release(path: Path) -> None:
     _save(regions, path)
     digests = {}
     for outcome in ("aborted", "committed"):
-        digests[outcome] = _engine.Owner.attach(*regions.copy().descriptors(), outcome == "committed").digest()
+        copy = regions.copy()
+        _engine.Owner.attach(*copy.descriptors(), outcome == "committed").close()
+        digests[outcome] = contents_of(copy)
     path.with_suffix(".json").write_text(json.dumps(digests) + "\n")
 
 

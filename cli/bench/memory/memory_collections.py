@@ -43,23 +43,29 @@ def _fields(*values: bytes | str | int) -> _Words:
     return _pairs((b"field%d" % number for number in itertools.count()), values)
 
 
+def _target(least: float) -> str:
+    return f">= {least}x" if least else ""
+
+
 def _shapes() -> Iterator[_Shape]:
     profile = _fields(*_texts(9, 12), *_texts(1, 300))
-    yield _Shape("hash of 10 fields, one of 300 bytes", 10, "HSET", profile, ">= 1.25x")
-    for count, size in ((10, 12), (20, 90), (20, 400), (1000, 12)):
-        yield _Shape(f"hash of {count:,} x {size} bytes", count, "HSET", _fields(*_texts(count, size)))
+    yield _Shape("hash of 10 fields, one of 300 bytes", 10, "HSET", profile, _target(1.25))
+    for count, size, least in ((10, 12, 0), (20, 90, 0), (20, 400, 0), (1000, 12, 1.43), (1000, 100, 1.05)):
+        fields = _fields(*_texts(count, size))
+        yield _Shape(f"hash of {count:,} x {size} bytes", count, "HSET", fields, _target(least))
     expiring = ("EX", 86_400, "FIELDS", 10, *_fields(*_texts(10, 12)))
-    yield _Shape("hash of 10 x 12 bytes with field TTLs", 10, "HSETEX", expiring)
-    for count, size in ((20, 12), (1000, 12), (100, 300)):
-        yield _Shape(f"list of {count:,} x {size} bytes", count, "RPUSH", _texts(count, size))
-    yield _Shape("set of 300 integers", 300, "SADD", tuple(range(100_000, 100_300)), ">= 0.5x")
-    for count, size in ((20, 12), (1000, 12)):
-        yield _Shape(f"set of {count:,} x {size} bytes", count, "SADD", _texts(count, size))
-    for count, size in ((20, 12), (10, 80), (1000, 12)):
+    yield _Shape("hash of 10 x 12 bytes with field TTLs", 10, "HSETEX", expiring, _target(0.8))
+    for count, size, least in ((20, 12, 0), (1000, 12, 0.91), (1000, 300, 0.91)):
+        yield _Shape(f"list of {count:,} x {size} bytes", count, "RPUSH", _texts(count, size), _target(least))
+    yield _Shape("set of 300 integers", 300, "SADD", tuple(range(100_000, 100_300)), _target(0.5))
+    for count, size, least in ((20, 12, 0), (1000, 12, 1.43), (1000, 36, 1.18)):
+        yield _Shape(f"set of {count:,} x {size} bytes", count, "SADD", _texts(count, size), _target(least))
+    for count, size, least in ((20, 12, 0), (10, 80, 0), (1000, 12, 1.25), (1000, 36, 1.11)):
         scored = _pairs(itertools.count(1_700_000_000), _texts(count, size))
-        yield _Shape(f"sorted set of {count:,} x {size} bytes", count, "ZADD", scored)
-    for size in (12, 300):
-        yield _Shape(f"stream of 500 x {size} bytes", 500, "XADD", ("*", *_fields(*_texts(1, size))))
+        yield _Shape(f"sorted set of {count:,} x {size} bytes", count, "ZADD", scored, _target(least))
+    for size, least in ((12, 1.18), (300, 0.91)):
+        entry = ("*", *_fields(*_texts(1, size)))
+        yield _Shape(f"stream of 500 x {size} bytes", 500, "XADD", entry, _target(least))
 
 
 def _per_key(

@@ -28,6 +28,7 @@ _OPERATIONS: Final = (
     "key check",
     "cleanup",
     "wait for etcd",
+    "conversion",
 )
 _NO_PERMILLE: Final = (1 << 10) - 1
 _NO_SECONDS: Final = (1 << 20) - 1

@@ -19,7 +19,7 @@ import setproctitle
 from ...errors import InstanceNotFound, ReleaseMismatch
 from ...limits import MALLOC_KEPT_BYTES
 from ...protocol.connections.host_addresses import set_fallback
-from ...protocol.releases import check_instance
+from ...protocol.releases import check_supervisor
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.held import HELD
 from . import exit_codes
@@ -98,7 +98,7 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
     setproctitle.setproctitle(title)
     HELD.follow(settings.instance, settings.supervisor_pid)
     try:
-        check_instance(settings.instance, Directory.open(settings.instance).snapshot().release)
+        check_supervisor(settings.instance, Directory.open(settings.instance).snapshot().release)
     except ReleaseMismatch as error:
         return start_failed(settings, str(error))
     except InstanceNotFound:

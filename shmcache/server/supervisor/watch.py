@@ -134,6 +134,7 @@ class Supervisor:
             while not self._signals:
                 self._step(min(_LOOP_S_MAX, self._watchdog.wait_s(), self._balancer.wait_s()))
                 self._steps.follow_restore()
+                self._steps.follow_conversion()
                 self._balancer.look()
                 give_way()
                 self._kill_stalled_workers()

@@ -167,7 +167,7 @@ class Limit:
             report(self._settings, memory="short")
 
     def _warn_of_excess(self) -> None:
-        """Loaded data may exceed the limit by the size of their orders (engine: private_memory.rs)."""
+        """Data of an earlier release may exceed the limit by `tolerated_bytes`."""
         used, limit, share = self._owner.memory
         if self._has_warned or used <= limit or not self._owner.stats()["tolerated_bytes"]:
             return
@@ -176,7 +176,7 @@ class Limit:
             return
         self._has_warned = True
         self._log.warning(
-            "the loaded data exceed the memory limit, which also counts the order of large collections: "
+            "the loaded data exceed the memory limit: "
             "raise --memory, or writes will evict keys or be refused",
             used_bytes=used,
             limit_bytes=limit,

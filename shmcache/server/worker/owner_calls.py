@@ -9,7 +9,6 @@ from ...limits import (
     ROOM_WAIT_S_MAX,
     SURVEY_IDS_MAX,
     SURVEY_KEYS_BYTES_MAX,
-    SURVEY_PARTS_MAX,
 )
 
 _LIVE_OPTIONS: Final = (
@@ -30,7 +29,7 @@ def answer_owner_call(owner: _engine.Owner, call: str, arguments: dict[str, Any]
             arguments["ids"][:SURVEY_IDS_MAX], arguments.get("slots"), SURVEY_KEYS_BYTES_MAX
         )
     if call == "collection_size":
-        return list(owner.collection_size(arguments["id"], arguments.get("slot"), SURVEY_PARTS_MAX) or ())
+        return list(owner.collection_size(arguments["id"], arguments.get("slot")) or ())
     if call == "spare":
         duration_ms = min(arguments["duration_ms"], int(ROOM_WAIT_S_MAX * 1000))
         return _engine.spare_keys(

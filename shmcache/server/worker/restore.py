@@ -69,7 +69,7 @@ def begin_restoring(settings: WorkerSettings) -> None:
 
 
 class IndexSizer:
-    """Grows the index ahead of the entries that no manifest counts: those of the AOF, and the elements of large collections."""
+    """Grows the index ahead of the entries that no manifest counts: those of the AOF, and the heads of large collections."""
 
     def __init__(self, owner: _engine.Owner, keys: int) -> None:
         self._owner, self._reserved = owner, keys

@@ -31,7 +31,7 @@ const COMMANDS: &str = "OBJECT ENCODING k; MEMORY USAGE k; PTTL k; GET k; PFCOUN
 
 pub struct Shard {
     pub owner: Owner,
-    _regions: [OwnedFd; 3],
+    pub regions: [OwnedFd; 3],
 }
 
 thread_local! {
@@ -64,10 +64,7 @@ impl Shard {
         let [data, hints, log] = regions.each_ref().map(AsFd::as_fd);
         let mut owner = Owner::create(data, hints, log, &options).expect("memory for a shard");
         owner.fix_time(NOW_US);
-        Shard {
-            owner,
-            _regions: regions,
-        }
+        Shard { owner, regions }
     }
 
     fn with_scripts() -> Shard {

@@ -8,6 +8,7 @@ use protocol::resp::RespSink;
 use protocol::table::{self, Spec};
 use protocol::Args;
 use reads::instance::is_local;
+use reads::local::Scratch;
 use shm::clock::boot_us;
 use shm::slots::slot_of;
 use shm::{databases, forks};
@@ -43,7 +44,7 @@ struct Attached {
 
 pub struct Session {
     attached: Result<Attached, Reason>,
-    scratch: Vec<u8>,
+    scratch: Scratch,
     pub stats: Stats,
 }
 
@@ -51,7 +52,7 @@ impl Default for Session {
     fn default() -> Session {
         Session {
             attached: Err(Reason::NoHandshake),
-            scratch: Vec::new(),
+            scratch: Scratch::default(),
             stats: Stats::default(),
         }
     }
@@ -157,7 +158,7 @@ impl Attached {
         spec: &Spec,
         args: &Args,
         traffic: Option<Traffic>,
-        scratch: &mut Vec<u8>,
+        scratch: &mut Scratch,
         out: &mut RespSink,
     ) -> Result<(), Reason> {
         let (terms, serial) = self.permit(traffic)?;

@@ -201,7 +201,7 @@ commands! {
     Hpexpiretime "HPEXPIRETIME"-5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "<key> FIELDS <numfields> <field> [<field> ...]" "Like HEXPIRETIME, in Unix milliseconds.";
     Hpttl       "HPTTL"       -5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "<key> FIELDS <numfields> <field> [<field> ...]" "Like HTTL, in milliseconds.";
     Hrandfield  "HRANDFIELD"  -2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" SOME_FIELDS "" "<key> [<count> [WITHVALUES]]" "Return random fields of a hash. A negative count allows repeats.";
-    Hscan       "HSCAN"       -3 (1 1 1) [READONLY] "none" "hash" "hash" "" HASH_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOVALUES]" "Return the next batch of a hash's fields and values, and a new cursor.";
+    Hscan       "HSCAN"       -3 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" HASH_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOVALUES]" "Return the next batch of a hash's fields and values, and a new cursor.";
     Hset        "HSET"        -4 (1 1 1) [WRITE | FAST | DENYOOM | IDEMPOTENT] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> <field> <value> [<field> <value> ...]" "Set hash fields and return how many are new.";
     Hsetex      "HSETEX"      -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> [NX|XX] [FNX|FXX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL] FIELDS <numfields> <field> <value> [<field> <value> ...]" "Set hash fields with a TTL. Return 1 if they were set.";
     Hsetnx      "HSETNX"       4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW insert" PLAIN "hset" "<key> <field> <value>" "Set a hash field unless it exists.";
@@ -279,7 +279,7 @@ commands! {
     Spop        "SPOP"        -2 (1 1 1) [WRITE | FAST] "none" "set" "set" "RW access delete" SOME_MEMBERS "spop" "<key> [<count>]" "Remove random members from a set and return them.";
     Srandmember "SRANDMEMBER" -2 (1 1 1) [READONLY | LOCAL] "none" "set" "set" "" PLAIN "" "<key> [<count>]" "Return random members of a set. A negative count allows repeats.";
     Srem        "SREM"        -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "set" "set" "RW delete" PLAIN "srem" "<key> <member> [<member> ...]" "Remove members from a set and return how many existed.";
-    Sscan       "SSCAN"       -3 (1 1 1) [READONLY] "none" "set" "set" "" SET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>]" "Return the next batch of a set's members and a new cursor.";
+    Sscan       "SSCAN"       -3 (1 1 1) [READONLY | LOCAL] "none" "set" "set" "" SET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>]" "Return the next batch of a set's members and a new cursor.";
     Strlen      "STRLEN"       2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "string" "RO" PLAIN "" "<key>" "Return the length of a string in bytes.";
     Substr      "SUBSTR"       4 (1 1 1) [READONLY | LOCAL] "none" "read" "string" "" PLAIN "" "<key> <start> <end>" "An older name of GETRANGE.";
     Sunion      "SUNION"      -2 (1 -1 1) [READONLY] "none" "set" "set" "" SET "" "<key> [<key> ...]" "Return the union of sets.";
@@ -300,12 +300,12 @@ commands! {
     Xdelex      "XDELEX"      -5 (1 1 1) [WRITE | FAST] "none" "stream" "stream" "RW delete" PLAIN "xdel" "<key> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]" "Delete stream entries. DELREF also removes them from pending lists, and ACKED keeps those that a group still needs. Each entry's reply is 1 (deleted), 2 (kept) or -1 (missing).";
     Xgroup      "XGROUP"      -2 (2 2 1) [WRITE] "none" "stream" "stream" "" OK "" "<subcommand> [<arg> ...]" "Manage consumer groups.";
     Xinfo       "XINFO"       -2 (2 2 1) [READONLY] "none" "stream" "stream" "" ABOUT_STREAM "" "<subcommand> [<arg> ...]" "Inspect streams, consumer groups and consumers.";
-    Xlen        "XLEN"         2 (1 1 1) [READONLY | FAST] "none" "stream" "stream" "RO" PLAIN "" "<key>" "Return the number of entries in a stream.";
+    Xlen        "XLEN"         2 (1 1 1) [READONLY | LOCAL | FAST] "none" "stream" "stream" "RO" PLAIN "" "<key>" "Return the number of entries in a stream.";
     Xpending    "XPENDING"    -3 (1 1 1) [READONLY] "none" "stream" "stream" "" PENDING "" "<key> <group> [[IDLE <milliseconds>] <start> <end> <count> [<consumer>]]" "Summarize or list the entries that a consumer group has not acknowledged.";
-    Xrange      "XRANGE"      -4 (1 1 1) [READONLY] "none" "stream" "stream" "" RANGE "" "<key> <start> <end> [COUNT <count>]" "Return the stream entries in a range of IDs. - and + are the lowest and the highest ID.";
+    Xrange      "XRANGE"      -4 (1 1 1) [READONLY | LOCAL] "none" "stream" "stream" "" RANGE "" "<key> <start> <end> [COUNT <count>]" "Return the stream entries in a range of IDs. - and + are the lowest and the highest ID.";
     Xread       "XREAD"       -4 (after STREAMS) [READONLY | BLOCKING] "none" "stream" "stream" "" READ "" "[COUNT <count>] [BLOCK <milliseconds>] STREAMS <key> [<key> ...] <id> [<id> ...]" "Read the entries after the given IDs, optionally blocking. The ID $ selects only new entries, and + the last entry.";
     Xreadgroup  "XREADGROUP"  -7 (after GROUP_STREAMS) [WRITE | BLOCKING] "none" "stream" "stream" "RO access" READ "" "GROUP <group> <consumer> [COUNT <count>] [BLOCK <milliseconds>] [CLAIM <min-idle-milliseconds>] [NOACK] STREAMS <key> [<key> ...] <id> [<id> ...]" "Read entries as a consumer of a group. The ID > selects entries that the group has not received yet.";
-    Xrevrange   "XREVRANGE"   -4 (1 1 1) [READONLY] "none" "stream" "stream" "" RANGE "" "<key> <end> <start> [COUNT <count>]" "Like XRANGE, from the highest ID to the lowest.";
+    Xrevrange   "XREVRANGE"   -4 (1 1 1) [READONLY | LOCAL] "none" "stream" "stream" "" RANGE "" "<key> <end> <start> [COUNT <count>]" "Like XRANGE, from the highest ID to the lowest.";
     Xsetid      "XSETID"      -3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "stream" "stream" "RW update" OK "xsetid" "<key> <id> [ENTRIESADDED <count>] [MAXDELETEDID <id>]" "Set the last ID of a stream.";
     Xtrim       "XTRIM"       -4 (1 1 1) [WRITE] "none" "stream" "stream" "RW delete" PLAIN "" "<key> (MAXLEN|MINID) [=|~] <threshold> [LIMIT <count>] [KEEPREF|DELREF|ACKED]" "Delete the oldest entries of a stream and return their number.";
     Zadd        "ZADD"        -4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "zset" "sorted-set" "RW update" SCORE "zadd" "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]" "Add members to a sorted set or update their scores. Return how many are new.";
@@ -336,7 +336,7 @@ commands! {
     Zrevrangebylex "ZREVRANGEBYLEX" -4 (1 1 1) [READONLY | LOCAL] "none" "zset" "sorted-set" "" PLAIN "" "<key> <max> <min> [LIMIT <offset> <count>]" "Like ZRANGEBYLEX, in descending order.";
     Zrevrangebyscore "ZREVRANGEBYSCORE" -4 (1 1 1) [READONLY | LOCAL] "none" "zset" "sorted-set" "" MEMBERS "" "<key> <max> <min> [WITHSCORES] [LIMIT <offset> <count>]" "Like ZRANGEBYSCORE, in descending order.";
     Zrevrank    "ZREVRANK"    -3 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "" RANK "" "<key> <member> [WITHSCORE]" "Return a member's rank, counted from the highest score.";
-    Zscan       "ZSCAN"       -3 (1 1 1) [READONLY] "none" "zset" "sorted-set" "" ZSET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOSCORES]" "Return the next batch of a sorted set's members and scores, and a new cursor.";
+    Zscan       "ZSCAN"       -3 (1 1 1) [READONLY | LOCAL] "none" "zset" "sorted-set" "" ZSET_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOSCORES]" "Return the next batch of a sorted set's members and scores, and a new cursor.";
     Zscore      "ZSCORE"       3 (1 1 1) [READONLY | FAST | LOCAL] "none" "zset" "sorted-set" "" SCORE "" "<key> <member>" "Return a member's score.";
     Zunion      "ZUNION"      -3 (count 1) [READONLY] "none" "zset" "sorted-set" "" MEMBERS "" "<numkeys> <key> [<key> ...] [WEIGHTS <weight> [<weight> ...]] [AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]" "Return the union of sorted sets.";
     Zunionstore "ZUNIONSTORE" -4 (1 1 1 count 2) [WRITE | DENYOOM] "none" "zset" "sorted-set" "OW update, RO access" PLAIN "zunionstore" "<destination> <numkeys> <key> [<key> ...] [WEIGHTS <weight> [<weight> ...]] [AGGREGATE (SUM|MIN|MAX)]" "Store the union of sorted sets and return its size.";

@@ -8,9 +8,12 @@ use shm::grace::period::noted_blocker;
 use shm::layout::check::check_header;
 use shm::layout::hints::{all_places, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
 use shm::layout::policy::Policy;
-use shm::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
+use shm::layout::{header, hints, IndexState, PAGE_BYTES, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
 use shm::memory::{object_bytes, OwnerMap, ReaderMap, SharedMap};
 use shm::pins::table::Pinned;
+use shm::reader::retired::note_copied;
+use shm::reader::ShardReader;
+use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
 use worker::owner::budget::limit;
 use worker::owner::{figures_in, MIN_CAPACITY_BYTES};
@@ -32,18 +35,31 @@ fn retire_region(data_fd: i32) -> PyResult<()> {
     Ok(())
 }
 
+fn kept_pages(py: Python, data_fd: i32, hints_fd: i32) -> PyResult<BTreeSet<u64>> {
+    let reader = ShardReader::observe(borrow_fd(&data_fd)?, borrow_fd(&hints_fd)?).map_err(errors::own)?;
+    py.detach(|| reader.kept_pages()).map_err(errors::unread)
+}
+
 #[pyfunction]
-fn release_entries(data_fd: i32, hints_fd: i32, start: u64, end: u64) -> PyResult<()> {
+fn kept_bytes(py: Python, data_fd: i32, hints_fd: i32) -> PyResult<u64> {
+    Ok(kept_pages(py, data_fd, hints_fd)?.len() as u64 * PAGE_BYTES)
+}
+
+#[pyfunction]
+fn release_entries(py: Python, data_fd: i32, hints_fd: i32, start: u64, end: u64) -> PyResult<()> {
     let fd = borrow_fd(&data_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
-    let map = OwnerMap::new(fd, bytes).map_err(|error| EngineError::new_err(error.to_string()))?;
+    let mut map = OwnerMap::new(fd, bytes).map_err(|error| EngineError::new_err(error.to_string()))?;
     check_header(|at| map.load(at), bytes).map_err(errors::own)?;
     if map.load(header::STATE) != STATE_RETIRED {
         return Err(EngineError::new_err(
             "this region is not retired: its readers would meet zeros",
         ));
     }
-    let pinned = Pinned::of_retired(&map, Some(borrow_fd(&hints_fd)?));
+    let mut pinned = Pinned::of_retired(&map, Some(borrow_fd(&hints_fd)?));
+    let kept = kept_pages(py, data_fd, hints_fd)?;
+    pinned.keep(kept.range(start.min(end) / PAGE_BYTES..=end / PAGE_BYTES).copied());
+    note_copied(&mut map, end);
     for (at, size) in worker::heap::entry_pages(&map, start, end) {
         pinned.release_others(fd, at..at + size).map_err(|error| EngineError::new_err(error.to_string()))?;
     }
@@ -132,6 +148,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
     dict.set_item("goal_bytes", load(header::GOAL_BYTES))?;
     dict.set_item("limit_bytes", limit::limit_in(&load))?;
     shm::sync::fence(shm::sync::Ordering::Acquire);
+    dict.set_item("has_trees", load(header::ELEMENTS) == header::ELEMENTS_IN_TREES)?;
     dict.set_item("capacity_bytes", limit::capacity_in(&load))?;
     for (name, field) in [
         ("layout_version", header::LAYOUT_VERSION),
@@ -146,6 +163,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
         ("expires", header::EXPIRES),
         ("tombstones", header::TOMBSTONES),
         ("parts", header::PARTS),
+        ("node", header::NODE),
         ("used_bytes", header::USED_BYTES),
         ("memory_bytes", header::MEMORY_BYTES),
         ("reserved_bytes", header::RESERVED_BYTES),
@@ -183,6 +201,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     functions!(
         module,
         retire_region,
+        kept_bytes,
         release_entries,
         local_lookups,
         local_clients,

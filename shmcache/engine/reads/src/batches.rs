@@ -1,6 +1,6 @@
 //! Batches that only read, answered by a reader in the place of their shard's owner.
 
-use crate::local::Local;
+use crate::local::{Local, Scratch};
 use crate::shards::Shards;
 use protocol::decode::{Batch, FULL_REPLY_BYTES};
 use protocol::lines::{header as fields, Header};
@@ -26,7 +26,7 @@ impl Shards {
             return Ok(None);
         }
         let stamp = self.shards[self.slots[slot as usize] as usize].header(LAST_STAMP);
-        let mut scratch = Vec::new();
+        let mut scratch = Scratch::default();
         let mut failed = None;
         let reply = read_batch(self, payload, |spec, args, out| {
             // LCS takes long, and others wait here.
@@ -34,10 +34,9 @@ impl Shards {
                 return false;
             }
             let mark = out.mark();
-            let mut local = Local::new(self, std::mem::take(&mut scratch));
+            let mut local = Local::new(self, &mut scratch);
             let result = local.encode(spec, args, out);
             failed = local.failed;
-            scratch = local.scratch;
             match result {
                 _ if failed.is_some() => return false,
                 Err(fail) if fail.code == ASK_OWNER => return false,

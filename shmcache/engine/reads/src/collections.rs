@@ -1,17 +1,27 @@
-//! Looking at elements of a collection from anywhere that can look at entries: the owner, or a lock-free reader.
+//! A collection's elements, compact or in trees, for the worker and for lock-free readers.
 
 use crate::view::{Busy, Part, View};
 use protocol::Fail;
 use shm::compact::Compact;
-use shm::layout::roots::root_id;
+use shm::layout::roots::{root_id, score_of};
 use shm::layout::Kind;
-use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
+use shm::parts::CollectionId;
 use shm::slots::slot_of;
+use shm::tree::{self, Element, Pages, Torn, Trees};
+use std::ops::{ControlFlow, Range};
 
-/// A root may be replaced under a concurrent reader's hands this often before it asks the owner.
-pub const TRIES: usize = 8;
+pub enum Collection<'a, 't, P> {
+    /// None if the key is missing.
+    Small(Option<Compact<'a>>),
+    Large(Large<'a, 't, P>),
+}
 
-/// What a look at the key alone tells.
+pub struct Large<'a, 't, P> {
+    pub trees: &'a mut Trees<'t, P>,
+    /// Hash fields with a deadline up to this Unix time have expired.
+    pub now_ms: u64,
+}
+
 enum Root<T> {
     Answer(T),
     Large(u64),
@@ -26,74 +36,136 @@ fn confirm_missing<V: View>(view: &mut V, key: &[u8]) -> Result<(), Busy> {
     is_missing.then_some(()).ok_or(Busy)
 }
 
-/// Look for elements: `small` makes the answer from a compact value (or from none), `large` from the parts of these names (None: no such part),
-/// in their order. Fails with WRONGTYPE.
-pub fn look_for<V: View, T>(
+/// Call `read` with the collection at a key. Fails with WRONGTYPE. After `ASK_OWNER`, discard what `read` has written.
+#[inline]
+pub fn open<V: View, T>(
     view: &mut V,
     key: &[u8],
     kind: Kind,
-    names: &[&[u8]],
-    mut small: impl FnMut(Option<Compact>) -> T,
-    mut large: impl FnMut(Vec<Option<Vec<u8>>>) -> T,
+    read: impl FnOnce(Collection<'_, '_, V::Pages<'_>>) -> Result<T, Torn>,
 ) -> Result<T, Fail> {
-    for _ in 0..TRIES {
-        let root = view.look(key, Part::All, |seen| match seen {
-            None => Ok(Root::Missing),
-            Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
-            Some(seen) => Ok(match root_id(seen.value) {
-                Some(id) => Root::Large(id),
-                None => Root::Answer(small(Compact::parse(seen.value))),
-            }),
-        })??;
-        let id = match root {
-            Root::Answer(answer) => return Ok(answer),
-            Root::Missing => return Ok(confirm_missing(view, key).map(|()| small(None))?),
-            Root::Large(id) => id,
-        };
-        let slot = slot_of(key);
-        let before = view.syncs(slot);
-        let (mut found, mut room) = (Vec::with_capacity(names.len()), view.reply_room());
-        for name in names {
-            let value = if name.len() > MAX_NAME_BYTES {
-                view.long_part(CollectionId { slot, id }, name)?
-            } else {
-                view.look(&part_key(slot, id, name), Part::All, |seen| {
-                    seen.map(|seen| seen.value.to_vec())
-                })?
-            };
-            room.take(value.as_ref().map_or(0, Vec::len))?;
-            found.push(value);
-        }
-        if !view.syncs(slot).is_idle_since(before) {
-            break;
-        }
-        // The parts are of the collection that the key has only if it still has it.
-        if !V::CONCURRENT || view.look_again(key, |seen| seen.and_then(|seen| root_id(seen.value)))? == Some(id) {
-            return Ok(large(found));
-        }
-    }
-    Err(Busy.into())
-}
-
-/// The answer that `small` makes of a compact value (or of none); None if the collection is large: then `View::large` comes next. Fails with WRONGTYPE.
-pub fn if_small<V: View, T>(
-    view: &mut V,
-    key: &[u8],
-    kind: Kind,
-    small: impl FnOnce(Option<Compact>) -> T,
-) -> Result<Option<T>, Fail> {
-    let mut small = Some(small);
-    let answer = view.look(key, Part::All, |seen| match seen {
+    let mut read = Some(read);
+    let mut read = || read.take().expect("a key has only one form");
+    let root = view.look(key, Part::All, |seen| match seen {
         None => Ok(Root::Missing),
         Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
-        Some(seen) => Ok(match root_id(seen.value) {
-            Some(id) => Root::Large(id),
-            None => Root::Answer(small.take().map(|small| small(Compact::parse(seen.value)))),
-        }),
+        Some(seen) => match (root_id(seen.value), Compact::parse(seen.value)) {
+            (Some(id), _) => Ok(Root::Large(id)),
+            // The worker may be of a later release that knows this form.
+            (None, None) if V::CONCURRENT => Err(Busy.into()),
+            (None, compact) => Ok(Root::Answer(read()(Collection::Small(compact)))),
+        },
     })??;
-    Ok(match answer {
+    let answer = match root {
         Root::Answer(answer) => answer,
-        Root::Large(_) => None,
-        Root::Missing => confirm_missing(view, key).map(|()| small.map(|small| small(None)))?,
-    })
+        Root::Missing => confirm_missing(view, key).map(|()| read()(Collection::Small(None)))?,
+        Root::Large(id) => {
+            let collection = CollectionId { slot: slot_of(key), id };
+            Ok(view.trees(key, kind, collection, |trees, now_ms| {
+                read()(Collection::Large(Large { trees, now_ms }))
+            })?)
+        }
+    };
+    answer.map_err(|Torn| Busy.into())
+}
+
+/// The number of elements, including expired fields that the worker has yet to remove.
+pub fn length<V: View>(view: &mut V, key: &[u8], kind: Kind) -> Result<usize, Fail> {
+    open(view, key, kind, |collection| Ok(collection.count()))
+}
+
+impl<P: Pages> Collection<'_, '_, P> {
+    #[inline]
+    pub fn count(&self) -> usize {
+        match self {
+            Collection::Small(compact) => compact.map_or(0, |compact| compact.count),
+            Collection::Large(large) => large.trees.count(),
+        }
+    }
+
+    /// Call `take` with the value of a hash's field.
+    #[inline]
+    pub fn field<T>(&mut self, name: &[u8], take: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Torn> {
+        match self {
+            Collection::Small(hash) => Ok(hash.and_then(|hash| hash.field(name)).map(take)),
+            Collection::Large(Large { trees, now_ms }) => Ok(trees
+                .get(name, |field| is_live(field.deadline, *now_ms).then(|| take(field.value)))?
+                .flatten()),
+        }
+    }
+
+    #[inline]
+    pub fn has_member(&mut self, member: &[u8]) -> Result<bool, Torn> {
+        match self {
+            Collection::Small(set) => Ok(set.is_some_and(|set| set.has_member(member))),
+            Collection::Large(large) => Ok(large.trees.get(member, |_| ())?.is_some()),
+        }
+    }
+
+    #[inline]
+    pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, Torn> {
+        match self {
+            Collection::Small(zset) => Ok(zset.and_then(|zset| zset.score(member))),
+            Collection::Large(large) => large.trees.get(member, |found| score_of(found.value)),
+        }
+    }
+}
+
+#[inline]
+pub fn is_live(deadline: u64, now_ms: u64) -> bool {
+    deadline == 0 || deadline > now_ms
+}
+
+impl<P: Pages> Large<'_, '_, P> {
+    pub fn has_expired_fields(&self) -> bool {
+        !is_live(self.trees.head.tops[0].expiry(), self.now_ms)
+    }
+
+    /// Visit all elements of a hash, set or sorted set that have not expired.
+    #[inline]
+    pub fn each_live(&mut self, mut visit: impl FnMut(Element)) -> Result<(), Torn> {
+        // The top slot decides, as in `live_count`, so that both agree even if it is corrupt.
+        let (count, now_ms) = (self.trees.count(), if self.has_expired_fields() { self.now_ms } else { 0 });
+        each(&mut self.trees.view(0), 0..count, false, |element| {
+            if is_live(element.deadline, now_ms) {
+                visit(element);
+            }
+        })
+    }
+
+    pub fn live_count(&mut self) -> Result<usize, Torn> {
+        if !self.has_expired_fields() {
+            return Ok(self.trees.count());
+        }
+        let mut count = 0;
+        self.each_live(|_| count += 1).map(|()| count)
+    }
+}
+
+/// Visit exactly the elements of these ranks, or fail. It is not for lists, whose chunks take several ranks.
+#[inline]
+pub fn each(
+    tree: &mut tree::View<impl Pages>,
+    ranks: Range<usize>,
+    backward: bool,
+    mut visit: impl FnMut(Element),
+) -> Result<(), Torn> {
+    let mut left = ranks.len();
+    if left > 0 {
+        let after = tree.top.count().checked_sub(ranks.end as u64).ok_or(Torn)?;
+        tree.visit(if backward { after } else { ranks.start as u64 }, backward, |element, _| {
+            visit(element);
+            left -= 1;
+            proceed_if(left > 0)
+        })?;
+    }
+    (left == 0).then_some(()).ok_or(Torn)
+}
+
+#[inline]
+pub fn proceed_if(condition: bool) -> ControlFlow<()> {
+    match condition {
+        true => ControlFlow::Continue(()),
+        false => ControlFlow::Break(()),
+    }
 }

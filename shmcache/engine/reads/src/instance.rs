@@ -1,6 +1,6 @@
 //! An instance's shared memory, for threads that answer Redis commands from it.
 
-use crate::local::Local;
+use crate::local::{Local, Scratch};
 use crate::shards::Shards;
 use protocol::prefixes::in_database;
 use protocol::reply::Sink;
@@ -37,7 +37,7 @@ impl Instance {
         database: u8,
         spec: &Spec,
         args: &Args,
-        scratch: &mut Vec<u8>,
+        scratch: &mut Scratch,
         out: &mut RespSink,
     ) -> Option<Result<(), Fail>> {
         let start = out.mark();
@@ -55,14 +55,12 @@ impl Instance {
     }
 
     #[inline]
-    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
-        let mut local = Local::new(&self.reader, std::mem::take(scratch));
+    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Scratch, out: &mut RespSink) -> Option<Result<(), Fail>> {
+        let mut local = Local::new(&self.reader, scratch);
         let result = local.encode(spec, args, out);
-        *scratch = local.scratch;
-        if scratch.capacity() > 1 << 20 {
-            *scratch = Vec::new();
-        }
-        (local.failed.is_none() && !result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER)).then_some(result)
+        let failed = local.failed;
+        scratch.trim();
+        (failed.is_none() && !result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER)).then_some(result)
     }
 
     pub fn has_same_users(&self) -> bool {

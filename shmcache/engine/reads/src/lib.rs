@@ -1,14 +1,14 @@
 //! The commands that a lock-free reader can answer. Each is written once against `View`, which the owner implements too.
 //!
-//! Not goals: writes, and the order of large collections. For those a reader answers `ASK_OWNER`.
+//! Writes are not a goal. A reader that keeps conflicting with them answers `ASK_OWNER`.
 
 pub mod batches;
 pub mod bitfield;
 pub mod bits;
 pub mod collections;
 mod direct;
+mod element_scans;
 pub mod geo;
-pub mod geo_search;
 pub mod hashes;
 pub mod hyperloglog;
 pub mod instance;
@@ -20,6 +20,7 @@ pub mod reserved;
 pub mod scan;
 pub mod sets;
 pub mod shards;
+pub mod streams;
 pub mod strings;
 pub mod view;
 pub mod zset_ranges;
@@ -33,19 +34,10 @@ use view::View;
 
 /// Whether a command flagged LOCAL looks into a collection.
 pub fn reads_elements(spec: &Spec) -> bool {
-    matches!(spec.family, table::HASH | table::LIST | table::SET | table::ZSET)
-}
-
-/// Whether a command flagged LOCAL needs the order of a large collection, and so its owner.
-///
-/// It must be false for each command that looks up single elements in shared memory: the port orders those differently.
-pub fn needs_order(spec: &Spec) -> bool {
-    use table::Command::*;
-    reads_elements(spec)
-        && !matches!(
-            spec.command,
-            Hget | Hmget | Hexists | Hstrlen | Sismember | Smismember | Zscore | Zmscore | Geopos | Geodist | Geohash
-        )
+    matches!(
+        spec.family,
+        table::HASH | table::LIST | table::SET | table::ZSET | table::STREAM
+    )
 }
 
 /// Run a command flagged LOCAL that has a key.
@@ -56,6 +48,7 @@ pub fn read_local<V: View, S: Sink>(view: &mut V, spec: &Spec, args: &Args, out:
         table::LIST => lists::read(view, spec.command, args, out),
         table::SET => sets::read(view, spec.command, args, out),
         table::ZSET => zsets::read(view, spec.command, args, out),
+        table::STREAM => streams::read(view, spec.command, args, out),
         _ => strings::run(view, spec.command, args, out),
     }
 }

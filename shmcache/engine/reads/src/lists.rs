@@ -1,15 +1,18 @@
 //! Commands that read a list.
 
-use crate::collections::if_small;
-use crate::view::{Elements, View};
+use crate::collections::{open, proceed_if, Collection};
+use crate::view::View;
 use protocol::number::int_arg;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
+use shm::compact::Compact;
 use shm::layout::Kind;
+use shm::tree::{Pages, Torn, Trees};
+use std::ops::Range;
 
 /// Ranks of a range of positions in a list of this length, as LRANGE has them; empty if there are none.
-pub fn ranks(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
+pub fn ranks(first: i64, last: i64, length: usize) -> Range<usize> {
     let length = length as i64;
     let from_start = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
     let (first, last) = (from_start(first).max(0), from_start(last).min(length - 1));
@@ -26,7 +29,7 @@ pub fn rank(at: i64, length: usize) -> Option<usize> {
     usize::try_from(at).ok().filter(|&at| at < length)
 }
 
-/// LLEN, LRANGE, LINDEX. A large list's order is known to the owner alone: a reader sends its client there.
+/// LLEN, LRANGE, LINDEX.
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
     let range = match command {
         Command::Lrange => (int_arg(args[2])?, int_arg(args[3])?),
@@ -58,24 +61,43 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
             },
         })
     };
-    let small = if_small(view, args[1], Kind::List, |compact| {
-        let ranks = begin(compact.map(|list| list.count), out)?;
-        if let Some(list) = compact.filter(|_| !ranks.is_empty()) {
-            list.strings()
-                .skip(ranks.start)
-                .take(ranks.len())
-                .for_each(|element| out.bytes(element));
+    open(view, args[1], Kind::List, |list| {
+        let exists = !matches!(list, Collection::Small(None));
+        match (begin(exists.then(|| list.count()), out), list) {
+            (Ok(ranks), _) if ranks.is_empty() => {}
+            (Ok(ranks), Collection::Small(list)) => {
+                let elements = list.unwrap_or_default().strings().skip(ranks.start);
+                elements.take(ranks.len()).for_each(|element| out.bytes(element));
+            }
+            (Ok(ranks), Collection::Large(large)) => each_value(large.trees, ranks, |element| out.bytes(element))?,
+            (Err(fail), _) => return Ok(Err(fail)),
         }
-        Ok(())
-    })?;
-    small.unwrap_or_else(|| {
-        let large = view.large(args[1], Kind::List)?;
-        let ranks = begin(Some(large.count()), out)?;
-        if !ranks.is_empty() {
-            large.values(ranks, |element| out.bytes(element));
-        }
-        Ok(())
-    })
+        Ok(Ok(()))
+    })?
+}
+
+/// Visit exactly the elements of these ranks in a large list, or fail.
+#[inline]
+pub fn each_value(trees: &mut Trees<impl Pages>, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) -> Result<(), Torn> {
+    let mut left = ranks.len();
+    if left > 0 {
+        trees.view(0).visit(ranks.start as u64, false, |item, skipped| {
+            let before = left;
+            let mut take = |value: &[u8]| {
+                visit(value);
+                left -= 1;
+            };
+            if item.is_chunk {
+                let chunk = Compact::parse(item.value).unwrap_or_default();
+                chunk.strings().skip(skipped as usize).take(before).for_each(take);
+            } else {
+                take(item.value);
+            }
+            // A chunk without elements is corrupt.
+            proceed_if(left > 0 && left < before)
+        })?;
+    }
+    (left == 0).then_some(()).ok_or(Torn)
 }
 
 #[cfg(test)]

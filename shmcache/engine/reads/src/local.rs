@@ -1,5 +1,6 @@
 //! What the commands that a reader answers see of an instance: its keys, and its shards.
 
+use crate::collections::{open, Collection};
 use crate::scan::{Names, Walk};
 use crate::shards::Shards;
 use crate::view::{Busy, Part, Seen, View};
@@ -8,35 +9,63 @@ use protocol::reply::{Bounded, ReplyRoom, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, ASK_OWNER};
 use shm::clock::now_ms;
-use shm::layout::{header, IndexState, STATE_SHARDED};
+use shm::layout::{header, IndexState, Kind, STATE_SHARDED};
 use shm::memory::ReaderMap;
+use shm::parts::CollectionId;
 use shm::reader::moment::{Moment, LOOKS};
 use shm::reader::syncs::Syncs;
+use shm::reader::trees::ValidatedPages;
 use shm::reader::walk::{KeyBuffer, Sight, Visitor};
-use shm::reader::{Glimpse, ShardReader, Unread};
-use std::convert::Infallible;
+use shm::reader::{Glimpse, ShardReader, Ticket, Unread};
+use shm::tree::{Buffers, Torn, Trees};
 
 /// The kinds of `look_at`: as `View::look`, `peek` and `look_again`. With AGAIN, the first look is part of the moment, and was sampled.
 const USE: u8 = 0;
 const PEEK: u8 = 1;
 const AGAIN: u8 = 2;
 
+/// A lookup of one element is repeated more often than other reads (`LOOKS`), because it is short.
+const LOOKUP_ATTEMPTS: usize = 8;
+/// Larger copies are freed after their command.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// Room for copies. Keep it between commands, so that they do not allocate.
+#[derive(Default)]
+pub struct Scratch {
+    /// The value of the latest look.
+    value: Vec<u8>,
+    buffers: Buffers,
+}
+
+impl Scratch {
+    /// Call it after a command.
+    #[inline]
+    pub fn trim(&mut self) {
+        if self.value.capacity() > KEPT_BYTES_MAX {
+            self.value = Vec::new();
+        }
+    }
+}
+
 /// Reading commands over all shards.
 pub struct Local<'a> {
     pub(crate) reader: &'a Shards,
-    /// The last value looked at. Taken back by who reads on.
-    pub scratch: Vec<u8>,
+    scratch: &'a mut Scratch,
     /// Why the last look saw nothing.
     pub failed: Option<Unread>,
     /// The looks at keys that are to belong together; None: each stands for itself.
     moment: Option<Moment<'a>>,
     /// What a look adds to the hits or misses.
     weight: u64,
+    /// The hash and ticket of the latest `look`, unless `moment` has them.
+    root: Option<(u64, Ticket)>,
+    /// A write has interfered with a read of trees, so another attempt may succeed.
+    has_conflict: bool,
 }
 
 impl View for Local<'_> {
     const CONCURRENT: bool = true;
-    type Large<'a> = Infallible where Self: 'a;
+    type Pages<'a> = ValidatedPages<'a>;
 
     fn time_ms(&mut self) -> u64 {
         self.reader.shards[0].time_ms()
@@ -55,10 +84,40 @@ impl View for Local<'_> {
     }
 
     fn uncounted<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
-        self.weight = 0;
+        let weight = std::mem::take(&mut self.weight);
         let result = read(self);
-        self.weight = 1;
+        self.weight = weight;
         result
+    }
+
+    #[inline]
+    fn trees<T>(
+        &mut self,
+        _key: &[u8],
+        kind: Kind,
+        collection: CollectionId,
+        read: impl FnOnce(&mut Trees<'_, ValidatedPages<'_>>, u64) -> Result<T, Torn>,
+    ) -> Result<T, Busy> {
+        let shard = &self.reader.shards[self.reader.slots[collection.slot as usize] as usize];
+        let (syncs, buffers) = (shard.syncs(), &mut self.scratch.buffers);
+        if syncs.is_running() {
+            return Err(Busy);
+        }
+        let found = shard.read_trees_once(collection, |pages, &head| {
+            if head.kind != kind {
+                return Ok(None);
+            }
+            let now_ms = if head.tops[0].expiry() == 0 { 0 } else { shard.time_ms() };
+            let result = read(&mut Trees { pages, head, buffers }, now_ms);
+            if pages.largest_copy_bytes() > KEPT_BYTES_MAX {
+                *buffers = Buffers::default();
+            }
+            result.map(Some)
+        });
+        let found = found.map_err(|unread| self.fail(unread))?;
+        self.confirm_trees(shard, syncs, found.is_err())?;
+        // Without a head of this kind, the region is of an earlier release, or the worker is changing the key.
+        found.ok().flatten().flatten().ok_or(Busy)
     }
 
     fn syncs(&self, slot: u16) -> Syncs {
@@ -84,21 +143,59 @@ impl View for Local<'_> {
 
 impl<'a> Local<'a> {
     #[inline]
-    pub fn new(reader: &'a Shards, scratch: Vec<u8>) -> Local<'a> {
+    pub fn new(reader: &'a Shards, scratch: &'a mut Scratch) -> Local<'a> {
         Local {
             reader,
             scratch,
             failed: None,
             moment: None,
             weight: 1,
+            root: None,
+            has_conflict: false,
         }
+    }
+
+    /// Trees belong to a key only if its root has not changed meanwhile, and no sync has run.
+    #[inline(never)]
+    fn confirm_trees(&mut self, shard: &ShardReader, syncs: Syncs, is_torn: bool) -> Result<(), Busy> {
+        if !shard.syncs().is_idle_since(syncs) {
+            return Err(Busy);
+        }
+        let is_unchanged = self.root.take().map_or(Ok(true), |(hash, ticket)| shard.is_unchanged(hash, ticket));
+        self.has_conflict = !is_unchanged.map_err(|unread| self.fail(unread))? || is_torn;
+        (!self.has_conflict).then_some(()).ok_or(Busy)
+    }
+
+    /// Repeat a read while writes interfere with it. Only the first attempt counts as a hit or a miss.
+    #[inline(always)]
+    fn retry<T>(&mut self, attempts: impl Fn() -> usize, mut read: impl FnMut(&mut Self, bool) -> T) -> T {
+        let (weight, mut attempt) = (self.weight, 1);
+        loop {
+            let result = read(self, attempt > 1);
+            if !std::mem::take(&mut self.has_conflict) || self.failed.is_some() || attempt >= attempts() {
+                self.weight = weight;
+                return result;
+            }
+            (self.weight, attempt) = (0, attempt + 1);
+        }
+    }
+
+    /// Look up one element, for a caller that needs no encoded reply. `find` may be called several times.
+    #[inline]
+    pub fn find<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        mut find: impl FnMut(Collection<'_, '_, ValidatedPages<'_>>) -> Result<T, Torn>,
+    ) -> Result<T, Fail> {
+        self.retry(|| LOOKUP_ATTEMPTS, |local, _| open(local, key, kind, &mut find))
     }
 
     /// It takes no closure and is not inlined, because each of its 200 callers would get a copy of the whole lookup.
     #[inline(never)]
     fn look_at<const HOW: u8>(&mut self, key: &[u8], part: Part) -> Result<Option<Seen<'_>>, Busy> {
         let shard = self.reader.shard_of(key);
-        let scratch = &mut self.scratch;
+        let scratch = &mut self.scratch.value;
         let copy = |map: &ReaderMap, glimpse: Glimpse| {
             let total = glimpse.meta.value_bytes();
             let (start, length) = part.of(total);
@@ -112,7 +209,13 @@ impl<'a> Local<'a> {
             Some(moment) if HOW == PEEK => moment.peek(shard, key, copy),
             None if HOW == PEEK => shard.peek(key, copy),
             Some(moment) => moment.read(shard, shard.hash(key), key, None, copy),
-            None => shard.read(key, copy),
+            None => {
+                let hash = shard.hash(key);
+                shard.read_with_ticket(hash, key, copy).map(|(found, ticket)| {
+                    self.root = Some((hash, ticket));
+                    found
+                })
+            }
         };
         match found {
             Err(unread) => Err(self.fail(unread)),
@@ -127,7 +230,7 @@ impl<'a> Local<'a> {
                     deadline,
                     kind_code,
                     total,
-                    value: &self.scratch,
+                    value: &self.scratch.value,
                 }))
             }
         }
@@ -141,28 +244,33 @@ impl<'a> Local<'a> {
 
     #[inline]
     fn read_consistently(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-        // Elements of a large collection are entries of their own.
+        use Command::*;
         let has_several = match spec.command {
-            Command::Hmget | Command::Smismember | Command::Zmscore | Command::Geopos | Command::Geodist => args.len() > 3,
+            Mget if args.len() > 2 => return self.mget_into(&args[1..], out),
+            // They look up their center before they search.
+            Geosearch | GeoradiusRo | GeoradiusbymemberRo => true,
             _ => spec.keys.1 != 1 && spec.key_positions(args).nth(1).is_some(),
         };
-        if !has_several {
-            return read_local(self, spec, args, out);
-        }
-        if spec.command == Command::Mget {
-            return self.mget_into(&args[1..], out);
-        }
+        let attempts = || match spec.command {
+            Hget | Hexists | Hstrlen | Hlen | Sismember | Scard | Zscore | Zrank | Zrevrank | Zcard | Lindex | Llen | Xlen => LOOKUP_ATTEMPTS,
+            Hmget | Smismember | Zmscore | Geopos | Geodist | Geohash => LOOKUP_ATTEMPTS,
+            _ => LOOKS,
+        };
         let mark = out.mark();
-        for _ in 0..LOOKS {
-            self.moment = Some(Moment::default());
-            let result = read_local(self, spec, args, out);
-            let has_changed = result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER) || self.meet().is_err();
-            if !has_changed || self.failed.is_some() {
-                return result;
+        self.retry(attempts, |local, is_repeated| {
+            if is_repeated {
+                out.rewind(mark);
             }
-            out.rewind(mark);
-        }
-        Err(Busy.into())
+            if has_several {
+                local.moment = Some(Moment::default());
+            }
+            let result = read_local(local, spec, args, out);
+            if has_several && (result.as_ref().is_err_and(|fail| fail.code == ASK_OWNER) || local.meet().is_err()) {
+                local.has_conflict = true;
+                return Err(Busy.into());
+            }
+            result
+        })
     }
 
     pub(crate) fn fail(&mut self, unread: Unread) -> Busy {

@@ -1,19 +1,23 @@
 //! Random elements: HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
-use crate::collections::if_small;
+use crate::collections::{each, is_live, open, Collection, Large};
 use crate::hashes::{write_pair, write_value, Pair};
-use crate::view::{Elements, View};
-use crate::zset_view::{look, write_one, Ranked, Scored};
+use crate::view::View;
+use crate::zset_view::{write_one, Scored};
 use protocol::number::range_arg;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
 use shm::compact::Compact;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
+use shm::tree::{Element, Pages, Torn};
 use std::collections::HashSet;
 
 /// Elements that a negative count may ask for: they are more than there are, so nothing else bounds the answer.
 const REPEATED_MAX: i64 = 1 << 20;
+/// So many samples may include an expired field before the live fields are listed.
+const EXPIRED_TRIES: usize = 4;
+
 /// Random numbers (Sebastiano Vigna's SplitMix64).
 pub struct Dice(pub u64);
 
@@ -72,13 +76,22 @@ impl Wanted {
         Ok((Wanted::of(count)?, given))
     }
 
-    /// Places in a compact collection of `total` elements.
+    /// Ranks in a collection of `total` elements.
     fn numbers(self, total: usize, dice: &mut Dice) -> Vec<usize> {
         match self {
             _ if total == 0 => Vec::new(),
             Wanted::One => vec![dice.below(total)],
             Wanted::Different(count) => different(count, total, dice),
             Wanted::Any(count) => (0..count).map(|_| dice.below(total)).collect(),
+        }
+    }
+
+    /// Begin the reply for so many elements, each of one or two strings.
+    fn begin(self, count: usize, values: bool, out: &mut impl Sink) {
+        match self {
+            Wanted::One if count == 0 => out.nil(),
+            Wanted::One => {}
+            _ => out.array(count * (1 + values as usize)),
         }
     }
 
@@ -118,55 +131,102 @@ pub fn pairs_in<'a>(kind: Kind, compact: Option<Compact<'a>>) -> Vec<Pair<'a>> {
     }
 }
 
-fn random<V: View, S: Sink>(view: &mut V, kind: Kind, key: &[u8], wanted: Wanted, values: bool, out: &mut S) -> Result<(), Fail> {
-    let mut dice = Dice(view.draw());
-    let small = if_small(view, key, kind, |compact| {
-        if let (Wanted::One, Kind::Set, Some(set)) = (wanted, kind, compact) {
-            return write_value(set.strings().nth(dice.below(set.count)), out);
-        }
-        let pairs = pairs_in(kind, compact);
-        let numbers = wanted.numbers(pairs.len(), &mut dice);
-        write_chosen(numbers.into_iter().map(|number| pairs[number]), wanted, values, out);
-    })?;
-    if small.is_none() {
-        write_chosen(view.large(key, kind)?.random(wanted, &mut dice), wanted, values, out);
-    }
-    Ok(())
-}
-
-fn write_chosen<'a>(mut chosen: impl ExactSizeIterator<Item = Pair<'a>>, wanted: Wanted, values: bool, out: &mut impl Sink) {
-    if let Wanted::One = wanted {
-        return write_value(chosen.next().map(|(name, _)| name), out);
-    }
-    out.array(chosen.len() * (1 + values as usize));
-    chosen.for_each(|pair| write_pair(pair, true, values, out));
-}
-
 /// ZRANDMEMBER key [count [WITHSCORES]].
 pub fn random_scored<V: View, S: Sink>(view: &mut V, args: &Args, out: &mut S) -> Result<(), Fail> {
     let (wanted, scores) = Wanted::with_option(args, b"withscores")?;
-    let mut dice = Dice(view.draw());
-    look(view, args[1], |ranked| {
-        let chosen: Vec<Scored> = match (wanted, ranked) {
-            (Wanted::One, _) => {
-                return match ranked.at(dice.below(ranked.count().max(1))) {
-                    Some((_, member)) => out.bytes(member),
-                    None => out.nil(),
-                }
+    random(view, Kind::Zset, args[1], wanted, scores, out)
+}
+
+fn random<V: View, S: Sink>(view: &mut V, kind: Kind, key: &[u8], wanted: Wanted, values: bool, out: &mut S) -> Result<(), Fail> {
+    let dice = &mut Dice(view.draw());
+    open(view, key, kind, |collection| {
+        match (collection, kind, wanted) {
+            (Collection::Large(large), ..) => write_sample(large, wanted, values, dice, out)?,
+            (Collection::Small(Some(set)), Kind::Set, Wanted::One) => write_value(set.strings().nth(dice.below(set.count)), out),
+            (Collection::Small(zset), Kind::Zset, _) => {
+                let all: Vec<Scored> = zset.unwrap_or_default().scored().collect();
+                let ranks = wanted.numbers(all.len(), dice);
+                wanted.begin(ranks.len(), values, out);
+                ranks.into_iter().for_each(|rank| write_one(all[rank], values, out));
             }
-            (_, Ranked::Small(all)) => wanted
-                .numbers(all.len(), &mut dice)
-                .into_iter()
-                .map(|number| all[number])
-                .collect(),
-            (_, Ranked::Large(large)) => large
-                .random(wanted, &mut dice)
-                .map(|(member, value)| (score_of(value), member))
-                .collect(),
-        };
-        out.array(chosen.len() * (1 + scores as usize));
-        chosen.into_iter().for_each(|one| write_one(one, scores, out));
+            (Collection::Small(compact), ..) => {
+                let pairs = pairs_in(kind, compact);
+                let ranks = wanted.numbers(pairs.len(), dice);
+                wanted.begin(ranks.len(), values, out);
+                ranks.into_iter().for_each(|rank| write_pair(pairs[rank], true, values, out));
+            }
+        }
+        Ok(())
     })
+}
+
+fn write_sample<S: Sink>(
+    mut large: Large<impl Pages>,
+    wanted: Wanted,
+    values: bool,
+    dice: &mut Dice,
+    out: &mut S,
+) -> Result<(), Torn> {
+    let (kind, total) = (large.trees.head.kind, large.trees.count());
+    let write = |element: Element, out: &mut S| match kind {
+        Kind::Zset => write_one((score_of(element.value), element.name), values, out),
+        _ => write_pair((element.name, element.value), true, values, out),
+    };
+    match wanted {
+        // Donald Knuth's selection sampling takes one pass and no memory.
+        Wanted::Different(count) if count > (total / 4).min(REPEATED_MAX as usize) => {
+            let mut unseen = large.live_count()?;
+            let mut left = count.min(unseen);
+            wanted.begin(left, values, out);
+            large.each_live(|element| {
+                if left > 0 && dice.below(unseen) < left {
+                    write(element, out);
+                    left -= 1;
+                }
+                unseen = unseen.saturating_sub(1);
+            })
+        }
+        _ => {
+            let ranks = live_ranks(&mut large, wanted, dice)?;
+            wanted.begin(ranks.len(), values, out);
+            let tree = &mut large.trees.view(0);
+            ranks
+                .into_iter()
+                .try_for_each(|rank| each(tree, rank..rank + 1, false, |element| write(element, out)))
+        }
+    }
+}
+
+/// The ranks of a sample of the elements that have not expired.
+fn live_ranks(large: &mut Large<impl Pages>, wanted: Wanted, dice: &mut Dice) -> Result<Vec<usize>, Torn> {
+    let (total, now_ms) = (large.trees.count(), large.now_ms);
+    if !large.has_expired_fields() {
+        return Ok(wanted.numbers(total, dice));
+    }
+    let tree = &mut large.trees.view(0);
+    for _ in 0..EXPIRED_TRIES {
+        let (ranks, mut are_live) = (wanted.numbers(total, dice), true);
+        for &rank in &ranks {
+            if are_live {
+                each(tree, rank..rank + 1, false, |field| {
+                    are_live = is_live(field.deadline, now_ms)
+                })?;
+            }
+        }
+        if are_live {
+            return Ok(ranks);
+        }
+    }
+    let (mut live, mut rank) = (Vec::new(), 0);
+    each(tree, 0..total, false, |field| {
+        live.extend(is_live(field.deadline, now_ms).then_some(rank));
+        rank += 1;
+    })?;
+    Ok(wanted
+        .numbers(live.len(), dice)
+        .into_iter()
+        .map(|number| live[number])
+        .collect())
 }
 
 #[cfg(test)]

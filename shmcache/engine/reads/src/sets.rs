@@ -1,8 +1,8 @@
 //! Commands that read one set.
 
-use crate::collections::{if_small, look_for};
-use crate::random;
-use crate::view::{Elements, View};
+use crate::collections::{length, open, Collection};
+use crate::view::View;
+use crate::{element_scans, random};
 use protocol::number::parse_int;
 use protocol::reply::Sink;
 use protocol::table::Command;
@@ -20,47 +20,43 @@ pub fn ascending<'a>(set: impl Iterator<Item = &'a [u8]>) -> Option<Vec<&'a [u8]
 
 /// Commands that a lock-free reader answers too.
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
-    let members = &args[2..];
+    let (key, members) = (args[1], &args[2..]);
     match command {
-        Command::Sismember => {
-            let small = |compact: Option<Compact>| compact.is_some_and(|set| set.has_member(members[0]));
-            let there = look_for(view, args[1], Kind::Set, members, small, |found| found[0].is_some())?;
-            out.flag(there);
-        }
-        Command::Smismember => {
-            let small = |compact: Option<Compact>| {
+        Command::Sismember => out.flag(open(view, key, Kind::Set, |mut set| set.has_member(members[0]))?),
+        Command::Smismember => open(view, key, Kind::Set, |mut set| {
+            out.array(members.len());
+            if let Collection::Small(compact) = set {
                 let has = membership(compact.unwrap_or_default().strings(), members.len());
-                members.iter().map(|member| has(member)).collect::<Vec<bool>>()
-            };
-            let there = look_for(view, args[1], Kind::Set, members, small, |found| {
-                found.iter().map(Option::is_some).collect()
-            })?;
-            out.array(there.len());
-            there.into_iter().for_each(|there| out.flag(there));
-        }
-        Command::Scard => match if_small(view, args[1], Kind::Set, |compact| compact.map_or(0, |set| set.count))? {
-            Some(count) => out.int(count as i64),
-            None => out.int(view.large(args[1], Kind::Set)?.count() as i64),
-        },
-        Command::Smembers => {
-            let small = if_small(view, args[1], Kind::Set, |compact| {
-                let set = compact.unwrap_or_default();
-                if let Some(members) = ascending(set.strings()) {
-                    out.array(members.len());
-                    return members.iter().for_each(|member| out.bytes(member));
-                }
-                out.array(set.strings().count());
-                set.strings().for_each(|member| out.bytes(member));
-            })?;
-            if small.is_none() {
-                let large = view.large(args[1], Kind::Set)?;
-                let members = large.pairs();
-                out.array(members.len());
-                members.for_each(|(member, _)| out.bytes(member));
+                members.iter().for_each(|member| out.flag(has(member)));
+                return Ok(());
             }
-        }
+            members
+                .iter()
+                .try_for_each(|member| set.has_member(member).map(|there| out.flag(there)))
+        })?,
+        Command::Scard => out.int(length(view, key, Kind::Set)? as i64),
+        Command::Smembers => open(view, key, Kind::Set, |set| match set {
+            Collection::Small(compact) => {
+                write_compact(compact.unwrap_or_default(), out);
+                Ok(())
+            }
+            Collection::Large(mut large) => {
+                out.array(large.live_count()?);
+                large.each_live(|member| out.bytes(member.name))
+            }
+        })?,
+        Command::Sscan => element_scans::scan(view, Kind::Set, args, out)?,
         Command::Srandmember => random::random_members(view, args, out)?,
         other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
     }
     Ok(())
+}
+
+fn write_compact(set: Compact, out: &mut impl Sink) {
+    if let Some(members) = ascending(set.strings()) {
+        out.array(members.len());
+        return members.iter().for_each(|member| out.bytes(member));
+    }
+    out.array(set.strings().count());
+    set.strings().for_each(|member| out.bytes(member));
 }

@@ -1,15 +1,10 @@
-//! What a reading command can see: the entries of a shard, and at the owner also the order of large collections.
+//! What a reading command can see: the entries of a shard, and the trees of its large collections.
 
-use crate::hashes::Pair;
-use crate::random::{Dice, Wanted};
-use crate::zset_view::Scored;
 use protocol::{Fail, ASK_OWNER};
 use shm::layout::Kind;
 use shm::parts::CollectionId;
 use shm::reader::syncs::Syncs;
-use std::convert::Infallible;
-use std::iter::empty;
-use std::ops::Range;
+use shm::tree::{Pages, Torn, Trees};
 
 /// The reader's retries ran out, or its region is retired: the reader knows which.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,9 +58,7 @@ pub struct Seen<'a> {
 pub trait View {
     /// Somebody else may change what is looked at between two looks.
     const CONCURRENT: bool;
-    type Large<'a>: Elements
-    where
-        Self: 'a;
+    type Pages<'a>: Pages;
     fn time_ms(&mut self) -> u64;
     /// Look at a key's live entry; it counts as an access.
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy>;
@@ -89,20 +82,16 @@ pub trait View {
     /// Say that these keys come next.
     fn prefetch(&self, _key: &[u8]) {}
 
-    /// The large collection that `if_small` has just seen at this key. A reader answers `Busy`.
-    fn large(&mut self, _key: &[u8], _kind: Kind) -> Result<Self::Large<'_>, Fail> {
-        Err(Busy.into())
-    }
-
-    /// A member's rank and score in such a sorted set, and the size of the set.
-    fn large_rank(&mut self, _key: &[u8], _member: &[u8]) -> Result<Option<(usize, f64, usize)>, Fail> {
-        Err(Busy.into())
-    }
-
-    /// The value of a large collection's part whose name is longer than `MAX_NAME_BYTES`. A reader answers `Busy`.
-    fn long_part(&mut self, _collection: CollectionId, _name: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
-        Err(Busy)
-    }
+    /// Read the large collection whose root the latest `look` has seen at this key.
+    ///
+    /// `read` also gets a Unix time in ms: hash fields with a deadline up to it have expired.
+    fn trees<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        collection: CollectionId,
+        read: impl FnOnce(&mut Trees<'_, Self::Pages<'_>>, u64) -> Result<T, Torn>,
+    ) -> Result<T, Busy>;
 
     /// For a reader: those of the slot's shard. The owner checks for a sync before it runs a command.
     fn syncs(&self, _slot: u16) -> Syncs {
@@ -139,42 +128,5 @@ pub fn expect_string(kind_code: u8) -> Result<(), Fail> {
         Ok(())
     } else {
         Err(Fail::wrong_type())
-    }
-}
-
-/// The elements of a large collection in their order, which only the owner knows. Ranks must exist.
-pub trait Elements {
-    fn count(&self) -> usize;
-    /// Of a hash or set: those that have not expired.
-    fn pairs(&self) -> impl ExactSizeIterator<Item = Pair<'_>>;
-    /// Of a hash, set or sorted set.
-    fn random(&self, wanted: Wanted, dice: &mut Dice) -> impl ExactSizeIterator<Item = Pair<'_>>;
-    /// Of a list.
-    fn values<'a>(&'a self, ranks: Range<usize>, visit: impl FnMut(&'a [u8]));
-    /// Of a sorted set, as are the next two.
-    fn scored<'a>(&'a self, ranks: Range<usize>, backward: bool, visit: impl FnMut(Scored<'a>));
-    /// The rank of the first member whose score is not `before`.
-    fn scores_before(&self, before: impl Fn(f64) -> bool) -> usize;
-    fn members_before(&self, before: impl Fn(&[u8]) -> bool) -> usize;
-}
-
-/// A reader never gets a large collection.
-impl Elements for Infallible {
-    fn count(&self) -> usize {
-        0
-    }
-    fn pairs(&self) -> impl ExactSizeIterator<Item = Pair<'_>> {
-        empty()
-    }
-    fn random(&self, _: Wanted, _: &mut Dice) -> impl ExactSizeIterator<Item = Pair<'_>> {
-        empty()
-    }
-    fn values<'a>(&'a self, _: Range<usize>, _: impl FnMut(&'a [u8])) {}
-    fn scored<'a>(&'a self, _: Range<usize>, _: bool, _: impl FnMut(Scored<'a>)) {}
-    fn scores_before(&self, _: impl Fn(f64) -> bool) -> usize {
-        0
-    }
-    fn members_before(&self, _: impl Fn(&[u8]) -> bool) -> usize {
-        0
     }
 }

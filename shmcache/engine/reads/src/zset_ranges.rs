@@ -1,13 +1,14 @@
 //! Ranges of sorted sets: by rank, score or member.
 
 use crate::lists;
-use crate::view::{Elements, View};
+use crate::view::View;
 use crate::zset_view::{look, write_one, Ranked};
 use protocol::number::int_arg;
 use protocol::reply::Sink;
 use protocol::scores::{LexBound, ScoreBound};
 use protocol::table::Command;
 use protocol::{Args, Fail};
+use shm::tree::Pages;
 use std::ops::Range;
 
 #[derive(Clone, Copy)]
@@ -33,7 +34,7 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    pub fn ranks(&self, ranked: &Ranked<impl Elements>) -> Range<usize> {
+    pub fn ranks(&self, ranked: &Ranked<impl Pages>) -> Range<usize> {
         match *self {
             Bounds::Ranks(first, last) => lists::ranks(first, last, ranked.count()),
             Bounds::Scores(min, max) => ranked.by_score(min, max),
@@ -108,7 +109,7 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    pub fn ranks(&self, ranked: &Ranked<impl Elements>) -> Range<usize> {
+    pub fn ranks(&self, ranked: &Ranked<impl Pages>) -> Range<usize> {
         let range = self.bounds.ranks(ranked);
         if let Bounds::Ranks(..) = self.bounds {
             // Ranks count from the other end.

@@ -1,64 +1,46 @@
 //! Commands that read a sorted set.
 
-use crate::collections::{if_small, look_for};
-use crate::view::{Elements, View};
+use crate::collections::{length, open, Collection};
+use crate::view::View;
 use crate::zset_view::write_score;
-use crate::{geo, geo_search, random, zset_ranges};
+use crate::{element_scans, geo, random, zset_ranges};
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
-use shm::compact::Compact;
-use shm::layout::roots::score_of;
 use shm::layout::Kind;
+use shm::tree::{score_sort, Key};
 
 /// Commands that a lock-free reader answers too.
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
     use Command::*;
     match command {
-        Zscore | Zmscore => {
-            let scores = scores_of(view, args[1], &args[2..])?;
+        Zscore | Zmscore => open(view, args[1], Kind::Zset, |mut zset| {
             if command == Zmscore {
-                out.array(scores.len());
+                out.array(args.len() - 2);
             }
-            for score in scores {
-                match score {
+            for member in &args[2..] {
+                match zset.score(member)? {
                     Some(score) => write_score(score, out),
                     None => out.nil(),
                 }
             }
             Ok(())
-        }
-        Zcard => {
-            let length = match if_small(view, args[1], Kind::Zset, |compact| compact.map_or(0, |zset| zset.count))? {
-                Some(length) => length,
-                None => view.large(args[1], Kind::Zset)?.count(),
-            };
-            out.int(length as i64);
-            Ok(())
-        }
+        }),
+        Zcard => length(view, args[1], Kind::Zset).map(|length| out.int(length as i64)),
+        Zscan => element_scans::scan(view, Kind::Zset, args, out),
         Zrank | Zrevrank => rank(view, command == Zrevrank, args, out),
         Zrandmember => random::random_scored(view, args, out),
         Geopos | Geodist | Geohash => geo::read(view, command, args, out),
-        Geosearch | GeoradiusRo | GeoradiusbymemberRo => geo_search::read(view, command, args, out),
+        Geosearch | GeoradiusRo | GeoradiusbymemberRo => geo::search::read(view, command, args, out),
         _ => zset_ranges::read(view, command, args, out),
     }
 }
 
 /// The scores of members, None for those that are missing.
 pub fn scores_of<V: View>(view: &mut V, key: &[u8], members: &[&[u8]]) -> Result<Vec<Option<f64>>, Fail> {
-    let small = |compact: Option<Compact>| {
-        members
-            .iter()
-            .map(|member| compact.and_then(|zset| zset.score(member)))
-            .collect()
-    };
-    let large = |found: Vec<Option<Vec<u8>>>| {
-        found
-            .iter()
-            .map(|value| value.as_ref().map(|value| score_of(value)))
-            .collect()
-    };
-    look_for(view, key, Kind::Zset, members, small, large)
+    open(view, key, Kind::Zset, |mut zset| {
+        members.iter().map(|member| zset.score(member)).collect()
+    })
 }
 
 fn rank<V: View, S: Sink>(view: &mut V, reverse: bool, args: &Args, out: &mut S) -> Result<(), Fail> {
@@ -68,15 +50,22 @@ fn rank<V: View, S: Sink>(view: &mut V, reverse: bool, args: &Args, out: &mut S)
         Some(_) => return Err(Fail::syntax()),
     };
     let (key, member) = (args[1], args[2]);
-    let small = if_small(view, key, Kind::Zset, |compact| {
-        let zset = compact?;
-        let (rank, (score, _)) = zset.scored().enumerate().find(|(_, (_, name))| *name == member)?;
-        Some((rank, score, zset.count))
+    let found = open(view, key, Kind::Zset, |mut zset| {
+        if let Collection::Small(compact) = zset {
+            let mut all = compact.unwrap_or_default().scored().enumerate();
+            return Ok(all
+                .find(|(_, (_, name))| *name == member)
+                .map(|(rank, (score, _))| (rank, score, zset.count())));
+        }
+        let (Some(score), Collection::Large(large)) = (zset.score(member)?, zset) else {
+            return Ok(None);
+        };
+        let (rank, exists) = large.trees.view(0).rank(Key {
+            sort: score_sort(score),
+            name: member,
+        })?;
+        Ok(exists.then(|| (rank as usize, score, large.trees.count())))
     })?;
-    let found = match small {
-        Some(found) => found,
-        None => view.large_rank(key, member)?,
-    };
     match found {
         None => out.nil(),
         Some((rank, score, length)) => {

@@ -1,18 +1,25 @@
-//! Names of the parts of large collections.
+//! Subkeys: how log records and stored files name the elements of large collections.
 //!
-//! A large collection is a root entry under its key and one entry per element, its *parts*. A part is an entry of the same index as every key,
-//! so that finding, logging, replaying, copying and repairing it is what it is for any entry. Its name is a key that no user can give:
+//! A large collection is a root entry under its key, and a tree of elements (`tree/`). Each element is logged under a key that no
+//! user can give:
 //! ```text
 //!  0        4      6          14
 //! | PREFIX | slot | id        | name: the hash's field, the member, or the position in the list (8 bytes, big-endian)
 //! ```
-//! The slot is that of the collection's key, so parts go wherever their root goes. The id is the collection's own: a key that is deleted and
-//! made anew has another one, and what is left of the former is garbage that no lookup meets.
+//! The slot is that of the collection's key, so elements go wherever their root goes. A key that is deleted and created again has
+//! another id, so no lookup finds the elements of its former value.
 //!
-//! A name that is too long for such a key continues in the entry's value (`worker/src/owner/collections/long_names.rs`).
+//! A name that is too long for such a key continues in the value:
+//! ```text
+//!  key, LONG_KEY_BYTES                                                 value
+//!  0                  14             18                   50
+//! | PREFIX, slot, id | rest's length | BLAKE3 of the name | name's start | name's rest | the element's value |
+//! ```
+//! The digest makes the key unique. The key ends at a word, so the name is contiguous in an entry.
 
 use crate::layout::MAX_KEY_BYTES;
 use smallvec::SmallVec;
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 
 /// No user key may begin with this.
@@ -24,6 +31,13 @@ pub const NAME_AT: usize = 14;
 pub const MAX_NAME_BYTES: usize = MAX_KEY_BYTES - NAME_AT;
 /// The key of a part with a longer name has exactly this length. No other key is as long.
 pub const LONG_KEY_BYTES: usize = MAX_KEY_BYTES + 8;
+
+const DIGEST_AT: usize = NAME_AT + size_of::<u32>();
+pub const LONG_START_AT: usize = DIGEST_AT + blake3::OUT_LEN;
+/// So many bytes of a long name are in its key.
+pub const LONG_START_BYTES: usize = LONG_KEY_BYTES - LONG_START_AT;
+
+const _: () = assert!(LONG_KEY_BYTES.is_multiple_of(8) && LONG_START_BYTES <= MAX_NAME_BYTES);
 
 /// Keys up to here need no memory of their own.
 const SHORT_BYTES: usize = 64;
@@ -75,6 +89,45 @@ pub fn part_key(slot: u16, id: u64, name: &[u8]) -> PartKey {
     bytes[ID_AT..NAME_AT].copy_from_slice(&id.to_le_bytes());
     bytes[NAME_AT..].copy_from_slice(name);
     key
+}
+
+/// The subkey of an element with this name, of any length.
+#[inline]
+pub fn key_of(collection: CollectionId, name: &[u8]) -> PartKey {
+    if name.len() <= MAX_NAME_BYTES {
+        return part_key(collection.slot, collection.id, name);
+    }
+    let (start, rest) = name.split_at(LONG_START_BYTES);
+    let fields = [&(rest.len() as u32).to_le_bytes()[..], blake3::hash(name).as_bytes(), start].concat();
+    part_key(collection.slot, collection.id, &fields)
+}
+
+/// What a record or entry has as its value for this element.
+#[inline]
+pub fn stored_value<'a>(name: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
+    match name.len() <= MAX_NAME_BYTES {
+        true => Cow::Borrowed(value),
+        false => Cow::Owned([&name[LONG_START_BYTES..], value].concat()),
+    }
+}
+
+/// The reverse of `key_of` and `stored_value`: an element's name and value.
+#[inline]
+pub fn name_and_value<'a>(key: &'a [u8], value: &'a [u8]) -> (Cow<'a, [u8]>, &'a [u8]) {
+    if key.len() != LONG_KEY_BYTES {
+        return (Cow::Borrowed(name_in(key)), value);
+    }
+    let (rest, value) = value.split_at(long_rest_bytes(key).min(value.len()));
+    (Cow::Owned([&key[LONG_START_AT..], rest].concat()), value)
+}
+
+/// How many bytes of a long name are in the value. `key` may be cut after `LONG_START_AT` bytes.
+pub fn long_rest_bytes(key: &[u8]) -> usize {
+    u32::from_le_bytes(key[NAME_AT..DIGEST_AT].try_into().expect("four bytes")) as usize
+}
+
+pub fn long_digest(key: &[u8]) -> &[u8] {
+    &key[DIGEST_AT..LONG_START_AT]
 }
 
 /// The slot of a part key.

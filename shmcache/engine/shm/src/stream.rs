@@ -6,11 +6,13 @@
 //! ```
 //!
 //! # Why the records, applied in this order, give the shard's state
-//! A *part* is the entries of some buckets, or one large value. The worker stores APPLIED_POSITION (release) after the effects of
+//! A *part* is the entries of some buckets, some leaves of a tree, or one large value.
+//! The worker stores APPLIED_POSITION (release) after the effects of
 //! the records below it, and the stream loads it (acquire) before it reads a part. It reads no part until that position has reached
 //! the log that it has already given out. So:
 //! * No part is older than a log record before it: a deleted key does not come back.
 //! * Each later write follows in the log, which has no gap. A record that a part already includes has no newer stamp, and changes nothing.
+//!   An element's record may take effect again, but all later ones follow it.
 //!
 //! A part may include writes beyond its position. The stream therefore ends only at the head that the log had after the last part.
 //!
@@ -50,8 +52,10 @@ pub struct ShardStream {
     pub libraries: Option<Files>,
     /// Where the walk of the index goes on; None at its end.
     cursor: Option<u64>,
-    /// Large values of the buckets that were read. Each becomes a part of its own.
+    /// Large values and trees of the buckets that were read. Each gets parts of its own.
     large: Vec<LargeValue>,
+    /// The value of `header::ELEMENTS` at the first part.
+    elements: Option<u64>,
     /// The log is due up to this position.
     log_due: u64,
     /// The bytes of log that were read, less those of parts.
@@ -75,6 +79,7 @@ impl ShardStream {
             libraries: None,
             cursor: Some(0),
             large: Vec::new(),
+            elements: None,
             log_due: 0,
             log_lead: 0,
             is_complete: false,
@@ -96,9 +101,9 @@ impl ShardStream {
         }
     }
 
-    /// The size of the large value that is the next part; 0 if buckets come next.
+    /// The size of the large value that is the next part; 0 if buckets or small elements come next.
     pub fn next_value_bytes(&self) -> usize {
-        self.large.last().map_or(0, |value| value.bytes)
+        self.large.last().map_or(0, LargeValue::bytes)
     }
 
     /// Append the next records, about `max_bytes`, to the empty `out`. A value that does not fit waits for the next call, and a larger
@@ -187,15 +192,21 @@ impl ShardStream {
             self.libraries = None;
             return Ok(out.len());
         }
+        self.check_elements(reader)?;
+        if let Some((start, _)) = &mut self.scope.within {
+            *start = reader.released_to().max(*start);
+        }
         let start = out.len();
         let mut work = 0;
-        if let Some(value) = self.large.last() {
-            reader.copy_large(value, out)?;
-            self.large.pop();
+        if let Some(value) = self.large.last_mut() {
+            if reader.copy_large(value, room.min(PART_BYTES), &self.scope, out)? {
+                self.large.pop();
+            }
         } else if let Some(cursor) = self.cursor {
             let (next, skipped_bytes) = reader.copy_buckets(cursor, room.min(PART_BYTES), &self.scope, out, &mut self.large)?;
             (self.cursor, work) = ((next != 0).then_some(next), skipped_bytes);
         }
+        self.check_elements(reader)?;
         frame.keys += count_keys(&out[start..]);
         if std::mem::take(&mut self.owes_flushes) {
             // Read after the part, they include each flush that it has seen. The log may no longer have them.
@@ -208,6 +219,18 @@ impl ShardStream {
         work += out.len() - start;
         self.log_lead -= work as i64;
         Ok(work)
+    }
+
+    /// A walk could miss an element that moves from the index into a tree. So it waits for a conversion that has begun, and
+    /// fails if one begins later.
+    fn check_elements(&mut self, reader: &ShardReader) -> Result<(), Unread> {
+        let now = reader.header_acquire(header::ELEMENTS);
+        if self.elements.is_none() && now == header::ELEMENTS_MOVING && self.scope.within.is_none() {
+            return Err(Unread::Busy);
+        }
+        (*self.elements.get_or_insert(now) == now)
+            .then_some(())
+            .ok_or(Unread::Retired)
     }
 
     /// Returns the bytes that it has read.

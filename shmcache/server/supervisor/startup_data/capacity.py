@@ -12,8 +12,11 @@ from typing import Any
 
 from .... import _engine
 from ....config import Config, format_size
-from ....errors import LayoutMismatch
+from ....errors import LayoutMismatch, ShmcacheError
 from ....limits import RESHARD_ENTRY_BYTES, RESHARD_SPARE_DIVISOR
+from ....protocol.shm.names import region_name
+from ....protocol.shm.regions import opened
+from ....protocol.shm.streams import stream_threads
 from ..plan import Plan
 from ..regions import SHM, leftovers, list_objects
 from ..sizing import choose_capacity
@@ -46,6 +49,8 @@ def with_capacity(config: Config, plan: Plan, limit_bytes: int | None, log: Any)
     taken = sum(item.allocated_bytes for item in list_objects(plan.instance))
     entries = sum(one["keys"] + one["parts"] + one["tombstones"] for one in usable)
     needed = taken // RESHARD_SPARE_DIVISOR + entries * RESHARD_ENTRY_BYTES + plan.workers * plan.log_bytes
+    kept = sorted((_kept_bytes(plan.instance, one) for one in usable), reverse=True)
+    needed += sum(kept[: max(1, stream_threads(len(kept)))])
     if needed <= (free := _free_bytes(taken, limit_bytes)):
         return replace(plan, wanted_capacity_bytes=wanted_capacity(memory, plan.workers))
     log.warning(
@@ -55,6 +60,20 @@ def with_capacity(config: Config, plan: Plan, limit_bytes: int | None, log: Any)
         shard_capacity=format_size(usable[0]["capacity_bytes"]),
     )
     return plan
+
+
+def _kept_bytes(instance: str, header: Mapping[str, int]) -> int:
+    """An old shard keeps the heads and branches of its large collections until all of it is copied."""
+    if not header["parts"]:
+        return 0
+    data, hints = (region_name(instance, header["shard"], kind) for kind in ("data", "hints"))
+    with (
+        contextlib.suppress(ShmcacheError, _engine.EngineError, OSError),
+        opened(data) as data_fd,
+        opened(hints, writable=True) as hints_fd,
+    ):
+        return _engine.kept_bytes(data_fd, hints_fd)
+    return header["used_bytes"]
 
 
 def _free_bytes(taken_bytes: int, limit_bytes: int | None) -> int:

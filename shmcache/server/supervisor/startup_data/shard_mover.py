@@ -1,6 +1,7 @@
 """Copies old shards into the new ones at a start (`resharding.py`), several at a time.
 
 A shard is copied in parts of its heap, and the memory of each part is released once it is copied.
+The heads and branches of large collections stay until the whole shard is copied.
 """
 
 import contextlib

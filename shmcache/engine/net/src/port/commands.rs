@@ -60,9 +60,7 @@ impl Connection {
     #[inline]
     pub(super) fn begin(&mut self, cx: &mut Context, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
         let row = rows::find(args[0]);
-        let is_read = || row.is_some_and(|row| row.reads_one_key(args.len()));
         let flow = match row {
-            _ if self.queue.reads.is_open && (self.tracks_reads() || !is_read()) => Flow::Again,
             Some(row) if row.takes(args) => self.admit(cx, row, args, checks, timer),
             _ => self.reject(
                 cx,

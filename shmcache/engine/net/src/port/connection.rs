@@ -302,8 +302,7 @@ impl Connection {
     /// If this request begins a run of local reads in `input`, prefetch their keys. Returns the bytes of those requests.
     #[inline]
     fn look_ahead(&self, cx: &mut Context, args: &Args, input: &[u8]) -> usize {
-        let is_local =
-            (self.queue.units.is_empty() || self.queue.reads.is_open) && !self.exec.is_queuing() && !self.session.needs_login;
+        let is_local = self.queue.units.is_empty() && !self.exec.is_queuing() && !self.session.needs_login;
         let Some(topology) = cx
             .topology
             .as_ref()

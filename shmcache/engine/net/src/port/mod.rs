@@ -243,7 +243,7 @@ pub struct Context {
     /// When this turn of the loop began.
     now: Instant,
     room: Box<[u8]>,
-    scratch: Vec<u8>,
+    scratch: reads::local::Scratch,
     lookahead_parser: protocol::requests::Parser,
 }
 

@@ -6,18 +6,13 @@ use super::rows::{self, Action, Row};
 use super::units::{read_command, Kind, State};
 use super::Context;
 use protocol::plan::Reach;
-use protocol::prefixes::in_database;
 use protocol::pushes::Effect;
 use protocol::resp::RespSink;
 use protocol::results::first_argument;
-use protocol::table::{self, Spec};
+use protocol::table::Spec;
 use protocol::Args;
-use reads::{needs_order, reads_elements};
-use shm::layout::roots::{root_id, ROOT_BYTES};
-use shm::memory::ReaderMap;
 use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
-use shm::reader::{Glimpse, ShardReader, Ticket};
-use std::collections::VecDeque;
+use shm::reader::ShardReader;
 
 /// An estimate: a round trip to a worker costs as much as reading so many arguments locally saves.
 const WAIT_COST: usize = 64;
@@ -28,37 +23,6 @@ pub const WAIT_CREDIT: usize = WAIT_COST / 16;
 
 /// So many reads in a row end the queue. A worker would return all their replies at once, whatever their size.
 const QUEUED_RUN_MAX: usize = 64;
-
-const PARALLEL_READS_MAX: usize = 128;
-/// A local read in the queue costs extra copies, so the parallel reads end after so many local ones in a row.
-const DEFERRED_RUN_MAX: usize = 4;
-
-/// Single-key reads that run in parallel, because the first of them needs its worker. The queue has no other commands.
-#[derive(Default)]
-pub struct ParallelReads {
-    pub is_open: bool,
-    /// By unit, for the reads that their worker does not keep in order. When all earlier replies are known, such a read runs
-    /// locally or again, unless a worker has answered it early and its key is still as `Seen`.
-    later: VecDeque<(usize, Option<Seen>)>,
-}
-
-/// A large collection before its worker has read it.
-struct Seen {
-    /// Of the shard's region.
-    inode: u64,
-    hash: u64,
-    ticket: Ticket,
-    /// Unix ms; 0 = none.
-    deadline: u64,
-}
-
-impl Seen {
-    fn is_unchanged(&self, reader: &ShardReader) -> bool {
-        reader.inodes[0] == self.inode
-            && reader.ticket(self.hash) == Some(self.ticket)
-            && (self.deadline == 0 || self.deadline > reader.time_ms())
-    }
-}
 
 impl Context {
     /// Write the reply from shared memory. False: a worker must answer.
@@ -75,12 +39,6 @@ impl Context {
 
     fn reader(&self, shard: u16) -> Option<&ShardReader> {
         self.topology.as_ref()?.memory.reader.shards.get(shard as usize)
-    }
-
-    /// Whether the key is known not to be a large collection.
-    fn is_compact(&self, shard: u16, key: &[u8]) -> bool {
-        let found = self.reader(shard).map(|reader| reader.read_raw(key, describe));
-        matches!(found, Some(Ok(None | Some((false, _)))))
     }
 
     fn is_direct(&self) -> bool {
@@ -104,10 +62,6 @@ impl Connection {
         args: &Args,
         timer: &mut Timer,
     ) -> Flow {
-        if self.queue.reads.is_open {
-            timer.stop(cx);
-            return self.add_parallel_read(cx, row, spec, args);
-        }
         if !self.queue.units.is_empty() {
             timer.stop(cx);
             if !row.reads_one_key(args.len()) && self.is_worth_waiting(cx, spec, args) {
@@ -122,14 +76,9 @@ impl Connection {
             self.wait_debt = self.wait_debt.saturating_sub(args.len());
             return Flow::Next;
         }
-        // Its collection is large, or its keys are being written. No later command may take effect before it.
+        // Its keys are being written, or a sync is running. No later command may take effect before it.
         self.add_command(cx, row, Some(spec), args, Kind::Command);
-        self.queue.reads.is_open = row.reads_one_key(args.len()) && cx.is_direct();
-        if self.queue.reads.is_open {
-            Flow::Next
-        } else {
-            Flow::Last
-        }
+        Flow::Last
     }
 
     /// Whether a read waits for the earlier commands and then uses shared memory, instead of locking several shards.
@@ -147,11 +96,9 @@ impl Connection {
             return Flow::Again;
         }
         self.add_command(cx, row, Some(spec), args, Kind::Command);
-        let (unit, has_one_key) = (&mut self.queue.units[at], row.reads_one_key(args.len()));
-        let is_compact = |args: &Args| cx.is_compact(unit.reach.shard(), args[1]);
-        let needs_worker = has_one_key && needs_order(spec) && !in_database(self.session.database, spec, args, is_compact);
-        if cx.is_direct() && !needs_worker {
-            unit.effect = Effect::LocalRead { has_one_key };
+        if cx.is_direct() {
+            let has_one_key = row.reads_one_key(args.len());
+            self.queue.units[at].effect = Effect::LocalRead { has_one_key };
         }
         Flow::Next
     }
@@ -176,75 +123,6 @@ impl Connection {
         }
     }
 
-    fn add_parallel_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
-        let unit = self.queue.units.len();
-        let deferred = self.queue.units.iter().rev().take_while(|unit| unit.is_done()).count();
-        let has_room = unit < PARALLEL_READS_MAX && deferred < DEFERRED_RUN_MAX;
-        let Some(topology) = cx.topology.as_ref().filter(|_| has_room) else {
-            return Flow::Again;
-        };
-        let reader = topology.memory.reader.shard_of(args[1]).shard;
-        let (hash, ticket, found) = in_database(self.session.database, spec, args, |args| {
-            let hash = reader.hash(args[1]);
-            (hash, reader.ticket(hash), reader.read_raw(args[1], describe))
-        });
-        let (is_large, deadline) = found.ok().flatten().unwrap_or_default();
-        if is_large && is_lookup(spec) {
-            // It cannot be deferred (see `read_deferred`), but shared memory answers it once the queue is empty.
-            return Flow::Again;
-        }
-        let follows =
-            self.queue.reads.later.is_empty() && self.queue.units[0].reach == Reach::One(topology.slots.shard_of(args[1]));
-        if is_large && !follows && spec.family == table::HASH {
-            // Its fields expire without a change of the key.
-            return Flow::Again;
-        }
-        let seen = ticket.map(|ticket| Seen {
-            inode: reader.inodes[0],
-            hash,
-            ticket,
-            deadline,
-        });
-        self.add_command(cx, row, Some(spec), args, Kind::Command);
-        let (units, later) = (&mut self.queue.units, &mut self.queue.reads.later);
-        if !is_large || !needs_order(spec) {
-            // It is not sent, and gets its reply in `review_reads`.
-            units[unit].state = State::Done(0..0);
-            later.push_back((unit, None));
-        } else if !follows {
-            later.push_back((unit, seen));
-        }
-        Flow::Next
-    }
-
-    /// All units before `queue.written` are answered. Make sure that the next reply does not show an earlier state than theirs.
-    pub(super) fn review_reads(&mut self, cx: &mut Context, timer: &mut Timer) {
-        let (at, queue) = (self.queue.written, &mut self.queue);
-        let Some(unit) = queue.units.get(at) else { return };
-        let next = queue.reads.later.front().map_or(queue.units.len(), |(next, _)| *next);
-        if next > at {
-            if matches!(unit.state, State::Failed(_)) {
-                // It will be repeated, and so must the reads that have followed it at its worker.
-                let followers = queue.units[at..next]
-                    .iter_mut()
-                    .filter(|unit| unit.is_done() && unit.commands > 0);
-                followers.for_each(|unit| unit.state = State::Unsent);
-            }
-            return;
-        }
-        let seen = queue.reads.later.pop_front().and_then(|(_, seen)| seen);
-        if !unit.is_done()
-            || seen
-                .zip(cx.reader(unit.reach.shard()))
-                .is_some_and(|(seen, reader)| seen.is_unchanged(reader))
-        {
-            return;
-        }
-        if unit.tries > 0 || !cx.is_current() || !self.read_deferred(cx, at, timer) {
-            (self.queue.units[at].state, self.queue.units[at].tries) = (State::Unsent, 0);
-        }
-    }
-
     /// Answer the next unit from shared memory, straight into the output. False: a worker must.
     fn read_deferred(&mut self, cx: &mut Context, at: usize, timer: &mut Timer) -> bool {
         let unit = &mut self.queue.units[at];
@@ -258,10 +136,7 @@ impl Connection {
         let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.session.resp3);
         let start = sink.out.len();
         // The key already has its database's prefix.
-        let mut is_answered = cx.read(0, spec, &args, timer, &mut sink);
-        // An element changes before its root does. So its lookup could show a newer state than a later read
-        // that a worker has answered early, and whose key still looks unchanged.
-        is_answered &= !(self.queue.reads.is_open && is_lookup(spec)) || cx.is_compact(unit.reach.shard(), args[1]);
+        let is_answered = cx.read(0, spec, &args, timer, &mut sink);
         self.output.data = sink.out;
         if unit.is_silent || !is_answered {
             self.output.data.truncate(start);
@@ -271,18 +146,4 @@ impl Connection {
         }
         is_answered
     }
-}
-
-/// Whether it reads single elements, which shared memory has for large collections too.
-fn is_lookup(spec: &Spec) -> bool {
-    reads_elements(spec) && !needs_order(spec)
-}
-
-/// Whether an entry is the root of a large collection, and its deadline.
-fn describe(map: &ReaderMap, Glimpse { offset, meta }: Glimpse) -> (bool, u64) {
-    let mut value = [0; ROOT_BYTES];
-    if meta.value_bytes() == ROOT_BYTES as u64 && meta.kind_code() != shm::layout::Kind::String as u8 {
-        map.read(offset.at() + meta.value_at(), &mut value);
-    }
-    (root_id(&value).is_some(), map.deadline(offset, meta))
 }

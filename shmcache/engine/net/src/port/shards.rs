@@ -34,20 +34,11 @@ pub enum Lane {
     /// As those two, for waves that only read. Where writes can be paced, a shared frame would make the reads wait too.
     SingleReads,
     JoinedReads,
-    /// Its frames are BRIEF (`reading.rs`).
-    ParallelReads,
     /// Its frames are sent at once.
     Parked,
 }
 
-const LANES: [Lane; 6] = [
-    Lane::Single,
-    Lane::Joined,
-    Lane::SingleReads,
-    Lane::JoinedReads,
-    Lane::ParallelReads,
-    Lane::Parked,
-];
+const LANES: [Lane; 5] = [Lane::Single, Lane::Joined, Lane::SingleReads, Lane::JoinedReads, Lane::Parked];
 
 /// A frame that is being filled, or waits for its reply.
 pub struct Frame {
@@ -264,9 +255,6 @@ impl Shard {
         payload[0] = 0xdd;
         payload[1..HEAD_BYTES].copy_from_slice(&(frame.commands as u32).to_be_bytes());
         self.header[1] = if frame.writes { 0 } else { fields::READ_ONLY } | frame.scripts;
-        if lane == Lane::ParallelReads {
-            self.header[1] |= fields::BRIEF;
-        }
         self.header[8..16].copy_from_slice(&self.number.to_le_bytes());
         self.has_ended |= send(&mut self.line, &self.header, payload).is_err();
         payload.truncate(HEAD_BYTES);

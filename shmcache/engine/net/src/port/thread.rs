@@ -94,7 +94,7 @@ impl Thread {
             deferred: Default::default(),
             now,
             room: vec![0; READ_BYTES].into(),
-            scratch: Vec::new(),
+            scratch: Default::default(),
             lookahead_parser: Default::default(),
         };
         cx.changes.name = name;

@@ -2,7 +2,6 @@
 
 use super::connection::{Connection, Flow};
 use super::huge::Huge;
-use super::reading::ParallelReads;
 use super::redirects::Slots;
 use super::rows::Row;
 use super::stream::empty;
@@ -106,7 +105,6 @@ pub struct Queue {
     pub bodies: Vec<u8>,
     pub forms: Vec<Form>,
     pub replies: Vec<u8>,
-    pub reads: ParallelReads,
     /// The latest run of reads after other units.
     pub read_run: Range<usize>,
     /// The command of the latest deferred read, which the next one mostly repeats.
@@ -150,7 +148,7 @@ impl Queue {
             Some(Unit {
                 state: State::Done(reply),
                 ..
-            }) if reply.end == start && !self.reads.is_open => reply.end = self.replies.len(),
+            }) if reply.end == start => reply.end = self.replies.len(),
             _ => self.add(Unit {
                 state: State::Done(start..self.replies.len()),
                 ..self.unit(Kind::Command, false, Slots::None)
@@ -173,7 +171,7 @@ impl Queue {
         empty(&mut self.forms);
         empty(&mut self.bodies);
         protocol::lines::buffers::empty(&mut self.replies);
-        (self.written, self.reads, self.read_run, self.huge) = Default::default();
+        (self.written, self.read_run, self.huge) = Default::default();
     }
 
     /// Append a command that is the port's own.

@@ -14,7 +14,6 @@ use super::{Context, Event};
 use protocol::decode::BRIEF_REPLY_BYTES;
 use protocol::lines::header::ASKS_CONFINED;
 use protocol::plan::{Reach, Wave};
-use protocol::pushes::Effect;
 use protocol::reply::Sink;
 use protocol::results::Results;
 use smallvec::SmallVec;
@@ -119,7 +118,7 @@ impl Unit {
 impl Queue {
     fn is_cut_short(&self) -> bool {
         let is_left = |unit: &Unit| matches!(unit.state, State::Failed(Failure::NotExecuted | Failure::Lost));
-        self.units.get(self.written).is_some_and(is_left) && !self.reads.is_open
+        self.units.get(self.written).is_some_and(is_left)
     }
 
     fn drop_written_replies(&mut self) {
@@ -144,23 +143,17 @@ impl Connection {
     pub(super) fn dispatch(&mut self, cx: &mut Context) {
         let (mut timer, mut prefetched) = (Timer::default(), 0);
         while let Some(unit) = self.queue.units.get(self.queue.written) {
-            if self.queue.reads.is_open || unit.is_deferrable() {
+            if unit.is_deferrable() {
                 if self.is_stalled() {
                     return timer.stop(cx);
-                } else if self.queue.reads.is_open {
-                    self.review_reads(cx, &mut timer);
-                } else {
-                    self.read_next(cx, &mut prefetched, &mut timer);
                 }
+                self.read_next(cx, &mut prefetched, &mut timer);
             }
             let State::Done(reply) = &self.queue.units[self.queue.written].state else {
                 break;
             };
             if !reply.is_empty() {
                 self.output.append(&self.queue.replies[reply.clone()]);
-                if self.queue.reads.is_open && reply.end == self.queue.replies.len() {
-                    self.queue.replies.truncate(reply.start);
-                }
             }
             self.queue.written += 1;
             self.blocked.verdict = None;
@@ -197,11 +190,6 @@ impl Connection {
         while wave.len() > 1 && queue.units[wave[wave.len() - 1]].is_deferrable() {
             wave.pop();
         }
-        // Parallel reads that a worker has cut short go on one by one, as do those that need Python.
-        let is_parallel = queue.reads.is_open;
-        if is_parallel && has_failed {
-            wave.truncate(1);
-        }
         match (first.is_publish(), has_failed) {
             (true, false) => return self.send_messages(cx, &wave),
             (true, true) => return self.hand_over(cx, &wave),
@@ -219,8 +207,7 @@ impl Connection {
         if wave.iter().any(|&at| units[at].writes) {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
         }
-        let effect = |unit: &Unit| if is_parallel { Effect::None } else { unit.effect };
-        let planned = wave.iter().map(|&at| (units[at].reach, effect(&units[at])));
+        let planned = wave.iter().map(|&at| (units[at].reach, units[at].effect));
         let plan = Wave::of(planned, |number| queue.body(wave[number]));
         let (is_direct, bytes_max) = cx
             .topology
@@ -252,7 +239,7 @@ impl Connection {
             may_repeat && fits && !unit.is_for_python && cx.usable(shard_of(unit)).is_some()
         };
         if !is_direct || !fitting.iter().all(is_sendable) {
-            return self.hand_over(cx, if is_parallel { &wave[..1] } else { &wave });
+            return self.hand_over(cx, &wave);
         }
         let (count, wave) = (fitting.len(), fitting);
         if first.kind == Kind::Blocking && self.blocked.parks_at_once && !self.has_ended {
@@ -263,7 +250,6 @@ impl Connection {
         let is_alone = holds_replies && wave.iter().any(|&at| units[at].scripts != 0 && units[at].writes);
         let only_reads = (cx.has_paced_log || holds_replies) && wave.iter().all(|&at| !units[at].writes);
         let lane = match (plan.joined, only_reads) {
-            _ if is_parallel && count > 1 => Lane::ParallelReads,
             (None, false) => Lane::Single,
             (Some(_), false) => Lane::Joined,
             (None, true) => Lane::SingleReads,

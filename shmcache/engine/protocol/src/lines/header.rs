@@ -16,8 +16,6 @@ pub const SCRIPTS: u8 = 128;
 pub const CAUGHT_UP: u8 = 8;
 /// In a request: tell whether all its scripts can only touch their declared keys. A reply says so with SCRIPTS.
 pub const ASKS_CONFINED: u8 = 64;
-/// In an UNORDERED request whose only other flag is READ_ONLY: the reply is full at `BRIEF_REPLY_BYTES`.
-pub const BRIEF: u8 = 64;
 /// In a reply with SCRIPTS: none of those scripts can push (`pushes.rs`).
 pub const NO_PUSHES: u8 = 2;
 /// Those with which the engine can answer a request.

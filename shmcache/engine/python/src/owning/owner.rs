@@ -625,7 +625,7 @@ impl PyOwner {
     fn collection_keys(&mut self, ids: Vec<u64>, slots: Option<Vec<u16>>, max_bytes: usize) -> PyResult<Option<Vec<Option<&[u8]>>>> {
         let (owner, mut bytes) = (&*self.get()?, 0);
         let ids = owner.collection_ids(&ids, slots.as_deref());
-        let keys = ids.into_iter().map(|id| owner.collection(id).map(|(_, key, _)| key));
+        let keys = ids.into_iter().map(|id| owner.collection(id).map(|(_, key)| key));
         let fitting = keys.take_while(|key| {
             bytes += key.map_or(0, <[u8]>::len);
             bytes <= max_bytes
@@ -633,10 +633,10 @@ impl PyOwner {
         Ok((!owner.is_rebuilding()).then(|| fitting.collect()))
     }
 
-    fn collection_size(&mut self, id: u64, slot: Option<u16>, samples: usize) -> PyResult<Option<(u64, usize)>> {
+    fn collection_size(&mut self, id: u64, slot: Option<u16>) -> PyResult<Option<(u64, usize)>> {
         let owner = self.get()?;
         let id = owner.collection_ids(&[id], slot.as_ref().map(std::slice::from_ref))[0];
-        Ok(if owner.is_rebuilding() { None } else { owner.collection_size(id, samples) })
+        Ok(if owner.is_rebuilding() { None } else { owner.collection_size(id) })
     }
 
     #[pyo3(signature = (counts_clients = false))]

@@ -3,13 +3,13 @@
 use crate::convert::{borrow_bytes, borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, value_object, PySink};
 use crate::errors::{self, EngineError};
 use crate::regions::header_dict;
-use protocol::{resolve, table, Fail, ASK_OWNER};
+use protocol::{resolve, table, Fail};
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use protocol::reply::REPLY_BYTES_MAX;
-use reads::local::{Local, ShardWalk};
+use reads::local::ShardWalk;
 use reads::scan;
 use reads::shards::Shards;
 use reads::view::Busy;
@@ -342,24 +342,15 @@ impl PyReader {
         }
         let args: SmallVec<[&[u8]; 4]> = words.iter().map(Deref::deref).collect();
         let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
-        let mut sink = PySink::new(py, self.decode);
-        let mut local = Local::new(self, Vec::new());
-        let result = if spec.flags & table::LOCAL == 0 {
-            return Err(EngineError::new_err(format!(
-                "{} is not answered from shared memory",
-                spec.name
-            )));
-        } else if spec.has_keys() {
-            local.read(spec, &args, &mut sink)
-        } else {
-            local.over_all_shards(spec.command, &args, &mut sink)
-        };
-        match (local.failed, result) {
-            (Some(unread), _) => Err(errors::unread(unread)),
-            (None, Err(fail)) if fail.code == ASK_OWNER => Err(errors::unread(Unread::Busy)),
-            (None, Err(fail)) => Err(errors::fail(py, fail)),
-            (None, Ok(())) => sink.finish(),
+        if spec.flags & table::LOCAL == 0 {
+            return Err(EngineError::new_err(format!("{} is not answered from shared memory", spec.name)));
         }
+        let mut sink = PySink::new(py, self.decode);
+        self.read_locally(py, |local| match spec.has_keys() {
+            true => local.read(spec, &args, &mut sink),
+            false => local.over_all_shards(spec.command, &args, &mut sink),
+        })?;
+        sink.finish()
     }
 
     #[pyo3(signature = (shard, cursor, r#match, count, kind))]

@@ -68,7 +68,7 @@ impl PyShardStream {
 #[pymethods]
 impl PyShardStream {
     #[new]
-    #[pyo3(signature = (reader, shard, tailer = None, *, slots = None, filters_log = false, flushes = false, within = None, libraries = None))]
+    #[pyo3(signature = (reader, shard, tailer = None, *, slots = None, filters_log = false, flushes = false, within = None, libraries = None, skips_trees = false))]
     #[allow(clippy::too_many_arguments)]
     fn new(
         reader: Py<PyReader>,
@@ -79,13 +79,22 @@ impl PyShardStream {
         flushes: bool,
         within: Option<(u64, u64)>,
         libraries: Option<(PathBuf, PathBuf)>,
+        skips_trees: bool,
     ) -> PyResult<PyShardStream> {
         reader.get().shard(shard)?;
         let slots = slots
             .map(slot_bitmap)
             .transpose()?
             .map_or(Vec::new(), |bitmap| bitmap.to_vec());
-        let mut stream = ShardStream::new(Scope { slots, within }, filters_log, flushes);
+        let mut stream = ShardStream::new(
+            Scope {
+                slots,
+                within,
+                skips_trees,
+            },
+            filters_log,
+            flushes,
+        );
         stream.libraries = libraries.filter(|_| shard == 0).map(|(current, spare)| Files {
             current,
             spare,

@@ -37,6 +37,12 @@ impl PySurvey {
         }
     }
 
+    fn begin_shard(&mut self, py: Python, shard: usize, step: u64) -> PyResult<()> {
+        let (shard, survey) = (self.reader.get().shard(shard)?, &mut self.survey);
+        py.detach(|| survey.begin_shard(shard, step));
+        Ok(())
+    }
+
     fn begin_stretch(&mut self, stretch: usize, ticks_ms: Vec<u64>) {
         self.survey.begin_stretch(stretch, ticks_ms);
     }

@@ -11,7 +11,7 @@ pub mod density_mark;
 
 use crate::grace::period::{Period, Watch};
 use crate::grace::registration::recent_reads;
-use crate::layout::{hints, LAYOUT_VERSION, MAGIC_HINTS, PAGE_BYTES, WORD};
+use crate::layout::{hints, MAGIC_HINTS, PAGE_BYTES, TREE_LAYOUT_VERSION, WORD};
 use crate::memory::{format_object, object_bytes, SharedMap};
 use crate::presence;
 use crate::samples::{self, Samples};
@@ -83,7 +83,7 @@ impl Hints {
             object: fd.try_clone_to_owned().ok(),
             watch: Watch::default(),
         };
-        hints.restore_header(LAYOUT_VERSION);
+        hints.restore_header();
         Ok(hints)
     }
 
@@ -113,8 +113,8 @@ impl Hints {
     }
 
     /// For the owner: the header as it has to be.
-    pub fn restore_header(&self, version: u64) {
-        self.map.store(hints::LAYOUT_VERSION, version);
+    pub fn restore_header(&self) {
+        self.map.store(hints::LAYOUT_VERSION, TREE_LAYOUT_VERSION);
         self.map.word(hints::MAGIC).store(MAGIC_HINTS, Ordering::Release);
     }
 

@@ -74,11 +74,8 @@ pub fn class_footprint(class: usize) -> u64 {
     SHAPES[class].1.into()
 }
 
-/// What an item counts against the memory limit: its 16 bytes, and its share of its block's header, unused end and place in the list.
-pub const ITEM_BYTES: u64 = 18;
-
-/// What a large collection counts against the memory limit without its items: its record, and the header and spare item of its first block.
-pub const COLLECTION_BYTES: u64 = 228;
+/// What a large collection's record in the worker's private memory counts against the memory limit.
+pub const COLLECTION_BYTES: u64 = 100;
 
 /// What an entry of `bytes` takes.
 #[inline]

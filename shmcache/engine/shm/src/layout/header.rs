@@ -61,6 +61,8 @@ pub const ENLARGED_FOR_PEERS: u64 = 248;
 pub const GENERATION: u64 = 256;
 pub const OWNER_PID: u64 = 264;
 pub const HEARTBEAT_MS: u64 = 272;
+/// A retired region has no heartbeat, and records here how much of its heap has been copied (`reader/retired.rs`).
+pub const RELEASED_TO: u64 = HEARTBEAT_MS;
 pub const KEYS: u64 = 280;
 pub const USED_BYTES: u64 = 288;
 /// GENERATION of the last owner that heeded pins (`pins/`); 0 = none did.
@@ -87,15 +89,17 @@ pub const NODE: u64 = 376;
 pub const TOMBSTONE_LIFE_MS: u64 = 384;
 /// Entries of the kind Tombstone; KEYS does not count them.
 pub const TOMBSTONES: u64 = 392;
-/// Parts of large collections; KEYS does not count them.
+/// Heads of large collections; KEYS does not count them.
 pub const PARTS: u64 = 400;
 
 /// Bit 0: keys of other databases than 0 have been written since everything was dropped last (`databases.rs`).
 /// Bit 1: the node is sharded. With either bit, readers leave DBSIZE to the owner, also those of earlier releases.
 pub const DATABASES: u64 = 408;
 
-/// 1: each index word says whether its entry is a part of a collection.
-pub const PARTS_MARKED: u64 = 416;
+/// Where the elements of large collections are. Below `ELEMENTS_MOVING`, each is an entry of the index, as in 0.3.0.
+pub const ELEMENTS: u64 = 416;
+pub const ELEMENTS_MOVING: u64 = 2;
+pub const ELEMENTS_IN_TREES: u64 = 3;
 
 /// What the slow log takes (`commands/slow.rs`): from so many microseconds on, and how many; each plus two, for 0 is the default and -1 is nothing.
 pub const SLOW_US: u64 = 424;

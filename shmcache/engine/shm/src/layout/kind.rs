@@ -59,6 +59,18 @@ impl Kind {
         }
     }
 
+    /// The reverse of `part`. None for the kind of a key.
+    pub fn whole(self) -> Option<Kind> {
+        match self {
+            Kind::HashPart => Some(Kind::Hash),
+            Kind::ListPart | Kind::ListChunk => Some(Kind::List),
+            Kind::SetPart => Some(Kind::Set),
+            Kind::ZsetPart => Some(Kind::Zset),
+            Kind::StreamPart => Some(Kind::Stream),
+            _ => None,
+        }
+    }
+
     /// As TYPE answers; "part" for a part.
     pub fn name_in_log(self) -> &'static str {
         match self {

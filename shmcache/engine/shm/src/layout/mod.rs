@@ -35,7 +35,7 @@
 //! +-----------+---+--+--------+----------------+--+--+--------------------------+
 //! | node (9)  | s |v |kind (4)| key bytes (17) |0 |n | value bytes (30)         |
 //! +-----------+---+--+--------+----------------+--+--+--------------------------+
-//! n: the root of a collection with long names (`Meta::with_long_names`)
+//! n: set by 0.3.0 in the roots of collections with long names   roots and heads add 2^29 to their length (`Meta::fenced`)
 //! v: has a deadline   s: stale, a full sync has not confirmed it yet   node: who wrote it, 0 = the only writer
 //! ```
 //!
@@ -54,6 +54,8 @@ pub const LAYOUT_VERSION: u64 = 1;
 /// Version of a shard that may have short headers. Only its hints region says so: supervisors of earlier releases check that and
 /// refuse the shard, while their clients check only the data region and can still attach.
 pub const SHORT_LAYOUT_VERSION: u64 = 2;
+/// Version of a shard whose large collections are trees (`tree/`). Again only its hints region says so.
+pub const TREE_LAYOUT_VERSION: u64 = 3;
 /// Version of a log region that has records of kinds that version 1 does not know. One without them says 1.
 pub const LOG_VERSION: u64 = 2;
 /// What tailers and replicas declare that they can apply. 4: splices. The region keeps its version, so that earlier clients can
@@ -155,7 +157,7 @@ impl IndexWord {
         self.0 & Self::TOMBSTONE != 0
     }
 
-    /// Only in regions with `header::PARTS_MARKED`.
+    /// Regions of the first release lack this bit until their conversion (`header::ELEMENTS`).
     #[inline]
     pub fn is_part(self) -> bool {
         self.0 & Self::PART != 0 && !self.is_link()
@@ -279,6 +281,7 @@ impl Meta {
     /// Decoded from a short header. The bit is never stored.
     const SHORT: u64 = 1 << 31;
     const LONG_NAMES: u64 = 1 << 30;
+    const FENCE: u64 = MAX_VALUE_BYTES as u64;
     const NODE_SHIFT: u32 = 55;
     const KEY_SHIFT: u32 = 32;
     const KEY_MASK: u64 = (1 << 17) - 1;
@@ -286,15 +289,40 @@ impl Meta {
     const KIND_MASK: u64 = 15;
     /// A tree's page has this in place of a kind. No entry or log record has it.
     const PAGE: u64 = 13;
+    /// Likewise the head of a collection's trees.
+    const HEAD: u64 = 14;
+
+    /// A head's expiry time is that of its earliest field. It only schedules work, and never hides the head.
+    #[inline]
+    pub fn of_head(key_bytes: usize, value_bytes: usize, has_deadline: bool) -> Meta {
+        let string = Meta::new(Kind::String, key_bytes, value_bytes, has_deadline).fenced();
+        Meta(string.0 & !(Self::KIND_MASK << Self::KIND_SHIFT) | Self::HEAD << Self::KIND_SHIFT)
+    }
 
     #[inline]
+    pub fn is_head(self) -> bool {
+        u64::from(self.kind_code()) == Self::HEAD
+    }
+
+    /// Readers of earlier releases would report a tree's elements as missing. They see a length above 512 MB in a fenced
+    /// entry, and ask the worker. The value must not be empty.
+    #[inline]
+    pub fn fenced(self) -> Meta {
+        Meta(self.0 | Self::FENCE)
+    }
+
+    /// Pages change their size with every write. So that they need slabs of few classes, they are padded, and the padding counts as
+    /// their key.
+    #[inline]
     pub fn of_page(bytes_after_meta: u64) -> Meta {
-        Meta(bytes_after_meta | Self::PAGE << Self::KIND_SHIFT)
+        let bytes = padded(2 * WORD + bytes_after_meta);
+        let padding = bytes.next_multiple_of(if bytes <= 256 { 32 } else { 64 }) - bytes;
+        Meta(bytes_after_meta | padding << Self::KEY_SHIFT | Self::PAGE << Self::KIND_SHIFT)
     }
 
     #[inline]
     pub fn is_page(self) -> bool {
-        self.0 >> Self::KEY_SHIFT == Self::of_page(0).0 >> Self::KEY_SHIFT
+        u64::from(self.kind_code()) == Self::PAGE
     }
 
     #[inline]
@@ -312,11 +340,6 @@ impl Meta {
     pub fn with_node(self, node: u16) -> Meta {
         debug_assert!(node <= MAX_NODE);
         Meta(self.0 & ((1 << Self::NODE_SHIFT) - 1) | (node as u64) << Self::NODE_SHIFT)
-    }
-
-    /// Readers of earlier releases would report a long name as missing. They take this bit for an impossible length, and ask the owner.
-    pub fn with_long_names(self) -> Meta {
-        Meta(self.0 | Self::LONG_NAMES)
     }
 
     #[inline]
@@ -351,7 +374,7 @@ impl Meta {
         self.kind_code() == Kind::Tombstone as u8
     }
 
-    /// A part of a large collection.
+    /// No key, but the head of a large collection's trees, or one of its elements.
     #[inline]
     pub fn is_part(self) -> bool {
         const PARTS: u16 = 1 << Kind::HashPart as u8
@@ -359,7 +382,8 @@ impl Meta {
             | 1 << Kind::SetPart as u8
             | 1 << Kind::ZsetPart as u8
             | 1 << Kind::StreamPart as u8
-            | 1 << Kind::ListChunk as u8;
+            | 1 << Kind::ListChunk as u8
+            | 1 << Meta::HEAD;
         PARTS >> self.kind_code() & 1 == 1
     }
 
@@ -371,7 +395,8 @@ impl Meta {
 
     #[inline]
     pub fn value_bytes(self) -> u64 {
-        self.0 & (Self::LONG_NAMES - 1)
+        let stored = self.0 & (Self::LONG_NAMES - 1);
+        stored - if stored > Self::FENCE { Self::FENCE } else { 0 }
     }
 
     #[inline]

@@ -12,7 +12,8 @@
 //! * A slot move's drop is sent before that group. A sweep or any other flush ends the group: if a value is still missing then,
 //!   nothing hides those states (`Frame::is_torn`).
 //!
-//! A successor without a value, such as a Deadline record, also becomes a Set, or is dropped in turn.
+//! A successor without a value, such as a Deadline record, also becomes a Set, or is dropped in turn. A packed
+//! element has no stamp to show whether it has changed again. Its current value is sent, and its gap stays open.
 //!
 //! # Receivers that lack partial records
 //! With `whole`, patches and splices are treated like SetRef records, so such a receiver gets whole values.
@@ -27,6 +28,7 @@ use super::skim::skim_all;
 use super::sweep::Sweep;
 use super::tailer::{read_groups_until, LogTailer, TailError};
 use crate::layout::{header, log, Kind, WORD};
+use crate::reader::walk::{Sight, Visitor};
 use crate::reader::{ShardReader, Unread};
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -228,7 +230,7 @@ impl Gaps {
     /// omitted.
     fn resolve(&mut self, reader: &ShardReader, raw: &[u8], frame: &mut Frame) -> Result<bool, FrameError> {
         let mut out = Regrouped::onto(std::mem::take(&mut frame.records));
-        let (mut dropped, mut group_start) = (0, out.bytes.len());
+        let (mut dropped, mut has_gap, mut group_start) = (0, false, out.bytes.len());
         let (mut at, mut group_stamps, mut was_open) = (0, None, !self.keys.is_empty());
         let mut sweep: Option<Sweep> = None;
         while at < raw.len() {
@@ -252,13 +254,18 @@ impl Gaps {
                     self.keys.remove(record.key);
                 }
                 out.push(&raw[at..at + length]);
-            } else if out.push_if(|bytes| write_value(reader, &record, bytes))? {
-                self.keys.remove(record.key);
             } else {
-                self.keys.insert(record.key.to_vec());
-                dropped += 1;
-                // Active-active peers apply writes in different orders anyway, so their groups are not joined.
-                frame.first_gap = frame.first_gap.or((record.node == 0).then_some(group_start));
+                let mut may_be_newer = false;
+                let is_written = out.push_if(|bytes| write_value(reader, &record, bytes, &mut may_be_newer))?;
+                dropped += u64::from(!is_written);
+                if is_written && !may_be_newer {
+                    self.keys.remove(record.key);
+                } else {
+                    self.keys.insert(record.key.to_vec());
+                    has_gap = true;
+                    // Active-active peers apply writes in different orders anyway, so their groups are not joined.
+                    frame.first_gap = frame.first_gap.or((record.node == 0).then_some(group_start));
+                }
             }
             group_stamps = widened(group_stamps, (record.stamp, record.stamp));
             if !record.more {
@@ -281,32 +288,73 @@ impl Gaps {
         }
         frame.records = out.bytes;
         frame.count -= dropped;
-        Ok(dropped > 0)
+        Ok(has_gap)
     }
 }
 
 /// Append the record as a Set with its value from the data region. False: the value is not there any more.
-fn write_value(reader: &ShardReader, record: &Record, out: &mut Vec<u8>) -> Result<bool, Unread> {
+fn write_value(reader: &ShardReader, record: &Record, out: &mut Vec<u8>, may_be_newer: &mut bool) -> Result<bool, Unread> {
     let start = out.len();
-    let written = reader.read_raw(record.key, |map, glimpse| {
-        out.truncate(start);
-        if map.stamp(glimpse.offset) != record.stamp || glimpse.meta.node() != record.node {
-            return false;
-        }
+    let mut writer = ValueWriter {
+        record,
+        out,
+        may_be_newer,
+    };
+    reader.visit_logged(record.key, &mut writer)?;
+    Ok(out.len() > start)
+}
+
+struct ValueWriter<'a> {
+    record: &'a Record<'a>,
+    out: &'a mut Vec<u8>,
+    /// The value is that of a packed element, and its collection has been written since the record.
+    may_be_newer: &'a mut bool,
+}
+
+impl ValueWriter<'_> {
+    /// A record that keeps the value may lack the deadline, so that comes from the data region too.
+    fn write(&mut self, kind: Kind, deadline: u64, bytes: usize, fill: impl FnOnce(&mut [u8])) {
         let set = Record {
             effect: Effect::Set,
-            kind: Kind::from_code(glimpse.meta.kind_code()).unwrap_or(Kind::String),
-            // A record that keeps the value may lack the deadline.
-            deadline: map.deadline(glimpse.offset, glimpse.meta),
+            kind,
+            deadline,
             value: &[],
-            ..*record
+            ..*self.record
         };
-        set.encode_with(glimpse.meta.value_bytes() as usize, out, |room| {
-            map.read(glimpse.offset.at() + glimpse.meta.value_at(), room)
-        });
-        true
-    })?;
-    Ok(written == Some(true))
+        set.encode_with(bytes, self.out, fill);
+    }
+}
+
+impl Visitor for ValueWriter<'_> {
+    fn mark(&self) -> usize {
+        self.out.len()
+    }
+
+    fn rewind(&mut self, mark: usize) {
+        self.out.truncate(mark);
+    }
+
+    fn visit(&mut self, sight: &Sight) {
+        let meta = sight.meta();
+        if sight.stamp() == self.record.stamp && meta.node() == self.record.node {
+            let kind = Kind::from_code(meta.kind_code()).unwrap_or(Kind::String);
+            self.write(kind, sight.deadline, meta.value_bytes() as usize, |room| sight.value(0, room));
+        }
+    }
+
+    fn visit_packed(&mut self, found: &Record) {
+        // A SetRef's value is too large to be packed, so a later record has replaced it.
+        if self.record.effect != Effect::SetRef {
+            *self.may_be_newer = found.stamp != self.record.stamp;
+            self.write(found.kind, found.deadline, found.value.len(), |room| {
+                room.copy_from_slice(found.value)
+            });
+        }
+    }
+
+    fn go_on(&mut self) -> bool {
+        false
+    }
 }
 
 /// Wait briefly until the worker has applied all records before `position`.

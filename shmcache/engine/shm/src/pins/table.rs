@@ -31,6 +31,23 @@ pub(super) fn scan<'a>(word: impl Fn(u64) -> &'a AtomicU64, mut visit: impl FnMu
 pub struct Pinned(pub Vec<Range<u64>>);
 
 impl Pinned {
+    fn of(mut ranges: Vec<Range<u64>>) -> Pinned {
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, last| {
+            let touches = next.start <= last.end;
+            if touches {
+                last.end = last.end.max(next.end);
+            }
+            touches
+        });
+        Pinned(ranges)
+    }
+
+    /// Treat these pages as pinned too.
+    pub fn keep(&mut self, pages: impl Iterator<Item = u64>) {
+        *self = Pinned::of(self.0.drain(..).chain(pages.map(|page| page..page + 1)).collect());
+    }
+
     pub fn overlaps(&self, pages: Range<u64>) -> bool {
         let next = self.0.partition_point(|range| range.end <= pages.start);
         self.0.get(next).is_some_and(|range| range.start < pages.end)
@@ -116,15 +133,7 @@ impl Table {
                 ranges.push(pages);
             }
         });
-        ranges.sort_unstable_by_key(|range| range.start);
-        ranges.dedup_by(|next, last| {
-            let touches = next.start <= last.end;
-            if touches {
-                last.end = last.end.max(next.end);
-            }
-            touches
-        });
-        Pinned(ranges)
+        Pinned::of(ranges)
     }
 
     /// Pids and the bytes that they pin, the largest first.

@@ -1,10 +1,12 @@
 //! A shard's entries as log records: the parts of a shard stream (`stream.rs`).
 
+use super::elements::TreeWalk;
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
 use crate::layout::roots::{root_value, HiddenRoot, HIDDEN_ROOT_BYTES};
 use crate::layout::{flush_marks, header, Kind};
 use crate::log::record::{Effect, Record};
+use crate::parts::CollectionId;
 use crate::slots::{in_scope, slot_of};
 
 /// Which entries are copied.
@@ -12,14 +14,26 @@ use crate::slots::{in_scope, slot_of};
 pub struct Scope {
     /// A bitmap; empty for all slots.
     pub slots: Vec<u8>,
-    /// Of a region that is no longer written to: the entries that begin between these two places.
+    /// Of a region that is no longer written to: the entries and leaves that begin between these two places.
     pub within: Option<(u64, u64)>,
+    /// The elements of trees are left out.
+    pub skips_trees: bool,
 }
 
-/// A value that `copy_buckets` has left to `copy_large`.
-pub struct LargeValue {
-    key: Vec<u8>,
-    pub bytes: usize,
+/// What `copy_buckets` has left to `copy_large`.
+pub enum LargeValue {
+    Entry { key: Vec<u8>, bytes: usize },
+    Tree(TreeWalk),
+}
+
+impl LargeValue {
+    /// The size of the value that is copied next; 0 for small elements.
+    pub fn bytes(&self) -> usize {
+        match self {
+            LargeValue::Entry { bytes, .. } => *bytes,
+            LargeValue::Tree(walk) => walk.next_bytes,
+        }
+    }
 }
 
 /// What an entry outside the scope counts towards a part's size.
@@ -51,10 +65,6 @@ impl Visitor for Copy<'_> {
 
     #[inline]
     fn visit(&mut self, sight: &Sight) {
-        if self.scope.within.is_some() && sight.stamp() == 0 {
-            // Its memory was given back (`release_entries`): somebody has copied it.
-            return;
-        }
         let key = sight.key(&mut self.key);
         if !is_wanted(self.scope, key) {
             self.skipped_bytes += SKIPPED_BYTES;
@@ -99,15 +109,26 @@ impl Visitor for Copy<'_> {
         record.encode_with(value_bytes, self.records, |room| sight.value(0, room));
     }
 
+    fn visit_packed(&mut self, record: &Record) {
+        let epoch = self.epoch;
+        Record { epoch, ..*record }.encode(self.records);
+    }
+
     fn go_on(&mut self) -> bool {
         self.records.len() + self.skipped_bytes < self.full_at && self.large.is_empty()
     }
 
     fn defers(&mut self, key: &[u8], bytes: usize) -> bool {
         if is_wanted(self.scope, key) {
-            self.large.push(LargeValue { key: key.to_vec(), bytes });
+            self.large.push(LargeValue::Entry { key: key.to_vec(), bytes });
         }
         true
+    }
+
+    fn defers_tree(&mut self, collection: CollectionId) {
+        if !self.scope.skips_trees && in_scope(&self.scope.slots, collection.slot) {
+            self.large.push(LargeValue::Tree(TreeWalk::new(collection)));
+        }
     }
 
     fn within(&self) -> Option<(u64, u64)> {
@@ -139,7 +160,7 @@ impl ShardReader {
         out
     }
 
-    /// Append the entries from `cursor` on, up to the bucket with which they take `max_bytes`; large values go to `large` instead.
+    /// Append the entries from `cursor` on, up to the bucket with which they take `max_bytes`; large values and trees go to `large`.
     /// Returns the next cursor, 0 at the end, and what the entries outside the scope have counted.
     pub(crate) fn copy_buckets(
         &self,
@@ -153,9 +174,20 @@ impl ShardReader {
         Ok((self.walk(cursor, &mut copy)?, copy.skipped_bytes))
     }
 
-    /// Append the key's entry as it is now, if it still has one.
-    pub(crate) fn copy_large(&self, value: &LargeValue, records: &mut Vec<u8>) -> Result<(), Unread> {
-        self.visit_key(&value.key, &mut self.copy(0, &Scope::default(), records, &mut Vec::new()))
+    /// Append a key's entry as it is now, or about `max_bytes` of a tree's elements. Returns whether nothing is left of it.
+    pub(crate) fn copy_large(
+        &self,
+        value: &mut LargeValue,
+        max_bytes: usize,
+        scope: &Scope,
+        records: &mut Vec<u8>,
+    ) -> Result<bool, Unread> {
+        let mut none = Vec::new();
+        let mut copy = self.copy(max_bytes, scope, records, &mut none);
+        match value {
+            LargeValue::Entry { key, .. } => self.visit_key(key, &mut copy).map(|()| true),
+            LargeValue::Tree(walk) => walk.advance(self, &mut copy),
+        }
     }
 
     fn copy<'a>(&self, max_bytes: usize, scope: &'a Scope, records: &'a mut Vec<u8>, large: &'a mut Vec<LargeValue>) -> Copy<'a> {

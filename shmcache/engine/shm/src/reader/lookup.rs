@@ -156,9 +156,6 @@ impl Reading<'_> {
     pub fn glimpse(self, word_at: u64, offset: Offset) -> Result<Glimpse, ()> {
         self.follow(word_at, offset, offset.header_bytes())?;
         let meta = self.region.map.meta(offset);
-        if meta.value_bytes() > MAX_VALUE_BYTES as u64 {
-            return Err(());
-        }
         self.inside(offset, meta.entry_bytes())?;
         self.confirm()?;
         Ok(Glimpse { offset, meta })

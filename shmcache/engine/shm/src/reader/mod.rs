@@ -5,10 +5,12 @@
 
 pub mod copy;
 pub mod digest;
+mod elements;
 mod large_keys;
 mod lookup;
 pub mod moment;
 pub mod prefetch;
+pub mod retired;
 pub mod route;
 pub mod survey;
 mod sampling;
@@ -328,23 +330,6 @@ impl ShardReader {
             && bucket::validate(lookup.word(self.map.bucket_at(ticket.bucket)), ticket.version)
             && self.served_serial() == ticket.served_serial
             && is_current(self.state())
-    }
-
-    /// If two tickets of a key are equal, no write of it has ended between them. None while it may be being written.
-    pub fn ticket(&self, hash: u64) -> Option<Ticket> {
-        let (lookup, state) = (self.enter_command(), self.state());
-        let intents = self.map.word(header::INTENTS + intents::word_of(hash) as u64 * WORD);
-        // The intent comes before the version (`intents.rs`).
-        if self.is_retired_for_commands() || self.has_intents() && intents::is_set(intents, hash) {
-            return None;
-        }
-        let bucket = state.bucket_of(hash);
-        Some(Ticket {
-            bucket,
-            version: lookup.begin_reading(state, bucket)?.version,
-            flush_epoch: state.flush_epoch(),
-            served_serial: self.served_serial(),
-        })
     }
 
     /// As `read`, but the entry as it is: also past its deadline, also a tombstone; and it counts as no access.

@@ -83,3 +83,14 @@ impl<'a> Moment<'a> {
         Ok(changed)
     }
 }
+
+impl ShardReader {
+    /// The check of `Moment::changed` for one key, which needs no allocation.
+    #[inline]
+    pub fn is_unchanged(&self, hash: u64, ticket: Ticket) -> Result<bool, Unread> {
+        if self.has_intents() {
+            self.await_intent(hash)?;
+        }
+        Ok(self.holds(hash, ticket))
+    }
+}

@@ -1,6 +1,6 @@
 //! A key's shard and slot, and the check that a cluster node serves the slot during the whole lookup.
 
-use super::{Glimpse, ShardReader, Unread};
+use super::{Glimpse, ShardReader, Ticket, Unread};
 use crate::memory::ReaderMap;
 use crate::served::ServedSlots;
 use crate::slots::slot_of;
@@ -34,6 +34,17 @@ impl Route<'_> {
     #[inline]
     pub fn read_hashed<T>(self, hash: u64, key: &[u8], copy: impl FnMut(&ReaderMap, Glimpse) -> T) -> Result<Option<T>, Unread> {
         Ok(self.shard.read_ticketed::<T, true>(self.slot, hash, key, copy)?.0)
+    }
+
+    /// As `read_hashed`, with a ticket for `ShardReader::is_unchanged`.
+    #[inline]
+    pub fn read_with_ticket<T>(
+        self,
+        hash: u64,
+        key: &[u8],
+        copy: impl FnMut(&ReaderMap, Glimpse) -> T,
+    ) -> Result<(Option<T>, Ticket), Unread> {
+        self.shard.read_ticketed::<T, true>(self.slot, hash, key, copy)
     }
 
     /// As `read`, but no use of the key.

@@ -6,12 +6,16 @@
 //! then that of the same moment or newer; its key may be gone, which is newer too.
 
 use super::lookup::{Lookup, Reading};
+use super::trees::ValidatedPages;
 use super::{Glimpse, ShardReader, Unread, SPINS, YIELDS};
 use crate::layout::*;
+use crate::log::record::Record;
 use crate::memory::ReaderMap;
+use crate::parts::CollectionId;
+use crate::tree::{collection_of_head, Head, Torn, HEAD_KEY_BYTES};
 
 /// Values above this are read one by one.
-const LARGE_VALUE_BYTES: u64 = 64 << 10;
+pub(super) const LARGE_VALUE_BYTES: u64 = 64 << 10;
 
 /// The cursors of a `Prefetcher`, and the buckets between two of them.
 const PREFETCH_STAGES: usize = 4;
@@ -25,6 +29,16 @@ pub struct Sight<'a> {
     /// The place of its index word; 0 for a large value that is read by itself.
     word_at: u64,
     shard: &'a ShardReader,
+    pub(super) stamp_max: u64,
+}
+
+impl Glimpse {
+    /// None if this entry is not a head.
+    pub(super) fn head(self, map: &ReaderMap) -> Option<Head> {
+        let Glimpse { offset, meta } = self;
+        let is_head = meta.is_head() && meta.key_bytes() == HEAD_KEY_BYTES as u64 && meta.value_bytes() == Head::BYTES as u64;
+        is_head.then(|| Head::of(map.words(offset.at() + meta.value_at())))?
+    }
 }
 
 impl Sight<'_> {
@@ -33,7 +47,11 @@ impl Sight<'_> {
     }
 
     pub fn stamp(&self) -> u64 {
-        self.map.stamp(self.glimpse.offset)
+        self.map.stamp(self.glimpse.offset).min(self.stamp_max)
+    }
+
+    pub fn head(&self) -> Option<Head> {
+        self.glimpse.head(self.map)
     }
 
     /// Its access mark; 0 for a large value that is read by itself.
@@ -64,8 +82,8 @@ impl Sight<'_> {
     }
 }
 
-/// Keys and the sizes of their values.
-type LargeValues = Vec<(Vec<u8>, usize)>;
+/// The keys and headers of large values and heads.
+type LargeValues = Vec<(Vec<u8>, Meta)>;
 
 /// Room for any key.
 pub struct KeyBuffer(Box<[u8]>);
@@ -83,9 +101,11 @@ pub trait Visitor {
     /// Forget what was collected after that mark.
     fn rewind(&mut self, mark: usize);
     fn visit(&mut self, sight: &Sight);
-    /// A bucket is complete and certain. False: stop behind it.
+    /// Visit an element of a packed leaf, as a record with its head's stamp (`elements.rs`). It is already validated.
+    fn visit_packed(&mut self, _record: &Record) {}
+    /// A bucket or leaf is complete and certain. False: stop behind it.
     fn go_on(&mut self) -> bool;
-    /// If not, entries with large values are visited with their bucket.
+    /// If not, heads and entries with large values are visited with their bucket.
     fn copies_values(&self) -> bool {
         true
     }
@@ -93,6 +113,8 @@ pub trait Visitor {
     fn defers(&mut self, _key: &[u8], _bytes: usize) -> bool {
         false
     }
+    /// A complete bucket has this collection's head. The walk leaves the elements to the visitor (`TreeWalk`).
+    fn defers_tree(&mut self, _collection: CollectionId) {}
     /// Of a region that nobody writes to any more: only the entries that begin between these two places. The region may be
     /// retired, and large values are read like all others.
     fn within(&self) -> Option<(u64, u64)> {
@@ -130,10 +152,14 @@ impl ShardReader {
     /// Visit the bucket at `cursor`; how many low hash bits its keys share.
     fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues, ahead: &mut Prefetcher) -> Result<u32, Unread> {
         let bits = self.visit_small(cursor, visitor, large, ahead)?;
-        for (key, bytes) in large.drain(..) {
-            if !visitor.defers(&key, bytes) {
-                self.visit_key(&key, visitor)?;
+        for (key, meta) in large.iter() {
+            if !meta.is_head() && !visitor.defers(key, meta.value_bytes() as usize) {
+                self.visit_key(key, visitor)?;
             }
+        }
+        // Nothing can fail from here on, so a bucket that is repeated defers no tree twice.
+        for (key, _) in large.drain(..).filter(|(key, meta)| meta.is_head() && key.len() == HEAD_KEY_BYTES) {
+            visitor.defers_tree(collection_of_head(&key));
         }
         Ok(bits)
     }
@@ -194,29 +220,62 @@ impl ShardReader {
         large: &mut LargeValues,
     ) -> Result<(), ()> {
         let within = visitor.within();
+        let is_within = |offset: Offset| within.is_none_or(|(start, end)| (start..end).contains(&offset.at()));
         reading.visit_all(
-            |word| within.is_none_or(|(start, end)| (start..end).contains(&word.offset().at())),
+            // A head may have leaves in any range.
+            |word| is_within(word.offset()) || word.is_part() && self.has_trees(),
             |glimpse, word_at| {
                 if from.is_some_and(|cursor| is_behind(cursor, self.hash(&glimpse.key(map)))) {
                     return;
                 }
-                if glimpse.meta.value_bytes() > LARGE_VALUE_BYTES && visitor.copies_values() && within.is_none() {
-                    large.push((glimpse.key(map), glimpse.meta.value_bytes() as usize));
-                } else {
+                let is_large = glimpse.meta.value_bytes() > LARGE_VALUE_BYTES && within.is_none();
+                if (is_large || glimpse.meta.is_head()) && visitor.copies_values() {
+                    large.push((glimpse.key(map), glimpse.meta));
+                } else if within.is_none() || is_within(glimpse.offset) && map.stamp(glimpse.offset) != 0 {
+                    // A stamp of 0 is memory that an earlier release has copied and released without recording its progress.
                     visitor.visit(&self.sight(map, glimpse, word_at));
                 }
             },
         )
     }
 
+    fn has_trees(&self) -> bool {
+        self.header(header::ELEMENTS) >= header::ELEMENTS_MOVING
+    }
+
+    /// Call `take` with every head, much faster than a walk. Writes may make it miss or repeat one. The region may be retired.
+    pub(super) fn each_head(&self, mut take: impl FnMut(&ValidatedPages, Glimpse, Head) -> Result<(), Torn>) -> Result<(), Unread> {
+        let mut visit = |bucket| {
+            let (lookup, state) = (&self.enter(), self.state());
+            if bucket >= state.buckets() {
+                return Some(());
+            }
+            let (reading, mut result) = (lookup.begin_reading(state, bucket)?, Ok(()));
+            let take_head = |glimpse: Glimpse, _| {
+                if let Some(head) = glimpse.head(lookup).filter(|_| result.is_ok()) {
+                    result = take(&ValidatedPages::new(lookup, reading), glimpse, head);
+                }
+            };
+            reading.visit_all(IndexWord::is_part, take_head).and(reading.confirm()).ok().and(result.ok())
+        };
+        for bucket in 0..if self.has_trees() { self.state().buckets() } else { 0 } {
+            let mut attempts = 1..SPINS + YIELDS;
+            while visit(bucket).is_none() {
+                self.wait(attempts.next().ok_or(Unread::Busy)?);
+            }
+        }
+        Ok(())
+    }
+
     #[inline]
-    fn sight<'a>(&'a self, map: &'a ReaderMap, glimpse: Glimpse, word_at: u64) -> Sight<'a> {
+    pub(super) fn sight<'a>(&'a self, map: &'a ReaderMap, glimpse: Glimpse, word_at: u64) -> Sight<'a> {
         Sight {
             map,
             glimpse,
             deadline: glimpse.deadline(map),
             word_at,
             shard: self,
+            stamp_max: u64::MAX,
         }
     }
 }

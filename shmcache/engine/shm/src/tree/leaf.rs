@@ -15,7 +15,8 @@
 
 use super::{score_sort, Element, Key, Slot, Torn};
 use crate::compact::{put_number, put_string, same, Compact};
-use crate::layout::roots::FORM_COMPACT;
+use crate::layout::roots::{score_of, FORM_COMPACT};
+use crate::parts::MAX_NAME_BYTES;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -72,7 +73,7 @@ fn put_flagged(string: &[u8], flag: bool, out: &mut Vec<u8>) {
 
 /// The big-endian number in the eight bytes from `at` on. Missing bytes count as zeros.
 #[inline]
-fn number_at(name: &[u8], at: usize) -> u64 {
+pub(super) fn number_at(name: &[u8], at: usize) -> u64 {
     let rest = name.get(at..).unwrap_or_default();
     rest.first_chunk().map_or_else(
         || (0..8).fold(0, |number, at| number << 8 | u64::from(*rest.get(at).unwrap_or(&0))),
@@ -94,12 +95,14 @@ fn join_fields(mut names: &[u8], mut values: &[u8], out: &mut Vec<u8>) -> Option
 }
 
 impl Format {
-    /// A sorted set's element ends with its score. The other formats need only the name.
+    /// A sorted set's element has its score as its value. The other formats need only the name.
     #[inline(always)]
     pub fn key<'a>(self, name: &'a [u8], value: &[u8]) -> Key<'a> {
         let sort = match self {
+            // The record of a long name's deletion has its digest, but not all of the name.
+            Format::Members | Format::Fields if name.len() > MAX_NAME_BYTES => number_at(blake3::hash(name).as_bytes(), 0),
             Format::Members | Format::Fields | Format::ScoresByMember => xxh3_64(name),
-            Format::Scores => score_sort(f64::from_le_bytes(*value.last_chunk().unwrap_or(&[0; 8]))),
+            Format::Scores => score_sort(score_of(value)),
             Format::Chunks | Format::Groups => number_at(name, 0),
             Format::Entries => number_at(name, 1),
         };
@@ -280,9 +283,9 @@ impl<'a> Leaf<'a> {
         }
     }
 
-    /// The item that begins at this offset, and where it ends.
+    /// The item that begins at this offset, and where it ends. Except in a stream's first tree, it is the element itself.
     #[inline(always)]
-    fn item_at(&self, at: usize) -> Result<(Element<'a>, usize), Torn> {
+    pub fn item_at(&self, at: usize) -> Result<(Element<'a>, usize), Torn> {
         let mut rest = &self.items[at..];
         Ok((self.take(&mut rest).ok_or(Torn)?, self.items.len() - rest.len()))
     }
@@ -358,7 +361,8 @@ impl<'a> Leaf<'a> {
         let (mut at, mut before, mut starts) = (0, 0, SmallVec::<[u16; 128]>::new());
         while at < self.items.len() {
             let (item, end) = self.item_at(at)?;
-            if same(item.name, key.name) {
+            // A scan seeks its cursor with an empty name, which is not the element of that name.
+            if same(item.name, key.name) && (!key.name.is_empty() || key.sort == xxh3_64(&[])) {
                 return Ok(Place { item: at..end, before });
             }
             if needs_place {

@@ -9,23 +9,27 @@
 
 mod leaf;
 mod page;
+mod trees;
 mod view;
 
 pub use leaf::{Format, Leaf, Place};
 pub use page::{Head, Node, Slot, BRANCH_SLOTS_MAX, PAGE_HEADER_BYTES, SLOT_BYTES};
-pub use view::{Buffers, Pages, Torn, View};
+pub use trees::Trees;
+pub use view::{single_in, single_spans, Buffers, Pages, Torn, View, LEVELS_MAX};
 
 use crate::compact::Compact;
 use crate::layout::Kind;
-use crate::parts::{part_key, CollectionId, PartKey};
+use crate::parts::{id_in, part_key, CollectionId, PartKey, NAME_AT};
 use smallvec::SmallVec;
 
 /// An element with more bytes of name and value is a leaf of its own, so that no write copies it.
 pub const PACKED_ELEMENT_BYTES_MAX: usize = 512;
-/// In the tree of scores by member, a longer member is named by one more byte than this of its BLAKE3 digest.
-const PLAIN_MEMBER_BYTES_MAX: usize = 16;
+/// In the tree of scores by member, a longer member is named by so many bytes of its BLAKE3 digest, and its `member_tag`.
+pub const PLAIN_MEMBER_BYTES_MAX: usize = 16;
+const TAGGED_BYTES_MAX: usize = 1024;
+pub const HEAD_KEY_BYTES: usize = NAME_AT + 1;
 
-/// An element as the log has it: a field and its value, a member and its score, a chunk of a list, or a stream's entry.
+/// A field and its value, a member and its score, a chunk of a list, or a stream's entry. A long name is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Element<'a> {
     pub name: &'a [u8],
@@ -37,11 +41,21 @@ pub struct Element<'a> {
 }
 
 impl Element<'_> {
+    /// The kind of its log record, in a collection of this kind.
+    #[inline]
+    pub fn kind_in(&self, collection: Kind) -> Kind {
+        if self.is_chunk {
+            Kind::ListChunk
+        } else {
+            collection.part()
+        }
+    }
+
     /// How many ranks the element takes.
     #[inline]
     pub fn count(&self) -> u64 {
         match self.is_chunk {
-            true => Compact::parse(self.value).map_or(1, |chunk| chunk.count as u64),
+            true => Compact::parse(self.value).map_or(1, |chunk| chunk.count.clamp(1, self.value.len()) as u64),
             false => 1,
         }
     }
@@ -71,13 +85,45 @@ pub fn head_key(collection: CollectionId) -> PartKey {
     part_key(collection.slot, collection.id << 8 | 1, &[(collection.id >> 56) as u8])
 }
 
+/// The reverse of `head_key`.
+#[inline]
+pub fn collection_of_head(key: &[u8]) -> CollectionId {
+    let CollectionId { slot, id } = id_in(key);
+    let id = id >> 8 | u64::from(key[NAME_AT]) << 56;
+    CollectionId { slot, id }
+}
+
+/// The tree that has the element of this name. A sorted set's second tree repeats the scores of its first.
+#[inline]
+pub fn tree_of(kind: Kind, name: &[u8]) -> usize {
+    usize::from(kind == Kind::Stream && name.first() != Some(&0))
+}
+
 /// A member's name in the tree of scores by member.
 #[inline]
 pub fn member_name(member: &[u8]) -> SmallVec<[u8; 24]> {
     match member.len() <= PLAIN_MEMBER_BYTES_MAX {
         true => SmallVec::from_slice(member),
-        false => SmallVec::from_slice(&blake3::hash(member).as_bytes()[..=PLAIN_MEMBER_BYTES_MAX]),
+        false => digest_name(blake3::hash(member).as_bytes(), member),
     }
+}
+
+fn digest_name(digest: &[u8], start: &[u8]) -> SmallVec<[u8; 24]> {
+    let mut name = SmallVec::from_slice(&digest[..PLAIN_MEMBER_BYTES_MAX]);
+    name.extend_from_slice(&member_tag(start));
+    name
+}
+
+/// The end of a long member's `member_name`. It is cheap, so ZSCAN can search for such a member among equal scores.
+#[inline]
+pub fn member_tag(member: &[u8]) -> [u8; 4] {
+    (xxhash_rust::xxh3::xxh3_64(&member[..member.len().min(TAGGED_BYTES_MAX)]) as u32).to_le_bytes()
+}
+
+/// The reverse of `score_sort`.
+#[inline]
+pub fn sort_score(sort: u64) -> f64 {
+    f64::from_bits(if sort >> 63 == 1 { sort & !(1 << 63) } else { !sort })
 }
 
 /// A score as a number that sorts as the scores do (IEEE 754 totalOrder; minus zero counts as zero).

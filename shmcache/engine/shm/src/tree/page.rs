@@ -1,7 +1,7 @@
 //! The layouts of a tree's head, pages and slots. All words are little-endian.
 //!
 //! ```text
-//! head   an entry whose value is:  | bytes of all pages | slot of the first tree | slot of the second tree |
+//! head   an entry whose value is:  | kind (top byte), is_open (bit 55), bytes of all pages | slot of the first tree | slot of the second tree |
 //!
 //! page   word 0   the collection's id, where an entry has its stamp
 //!        word 1   `Meta::of_page`, so that the heap finds a page's size as it finds an entry's
@@ -13,9 +13,9 @@
 //!        word 1   | count, upper half  |   0  | position / 8            |  0 | s |    s: a single leaf
 //!        word 2   | count, lower half  | earliest expiry time, or 0              |
 //! ```
-//! A single leaf is no page, but an entry with a subkey (`parts.rs`), and holds one element.
+//! A single leaf is no page, but an entry with a subkey (`parts.rs`), and holds one element. The index does not link it.
 
-use crate::layout::{Meta, WORD};
+use crate::layout::{Kind, Meta, WORD};
 use crate::parts::CollectionId;
 
 pub const PAGE_HEADER_BYTES: usize = 3 * WORD as usize;
@@ -27,6 +27,8 @@ const POSITION: u64 = (1 << 46) - WORD;
 const SINGLE: u64 = 1;
 const EXPIRY: u64 = (1 << COUNT_SHIFT) - 1;
 const LEVEL_SHIFT: u32 = 16;
+const OPEN_SHIFT: u32 = 55;
+const KIND_SHIFT: u32 = 56;
 
 /// A link to a branch or leaf. The default slot stands for an empty tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +49,12 @@ impl Slot {
     #[inline]
     pub fn into_single(mut self) -> Slot {
         self.0[1] |= SINGLE;
+        self
+    }
+
+    /// The same slot for a copy of its page.
+    pub fn moved_to(mut self, at: u64) -> Slot {
+        self.0[1] = self.0[1] & !POSITION | at;
         self
     }
 
@@ -87,28 +95,60 @@ impl Slot {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
+    pub kind: Kind,
     /// The memory of all pages and single leaves.
     pub bytes: u64,
     pub tops: [Slot; 2],
+    /// The next record of a command takes effect, whatever its stamp (`worker/src/owner/collections/replay.rs`).
+    pub is_open: bool,
 }
 
 impl Head {
     pub const BYTES: usize = WORD as usize + 2 * SLOT_BYTES;
 
+    /// An empty collection has no stored head.
     #[inline]
-    pub fn of([bytes, a, b, c, d, e, f]: [u64; 7]) -> Head {
+    pub fn empty(kind: Kind) -> Head {
+        let (bytes, tops, is_open) = Default::default();
         Head {
+            kind,
             bytes,
-            tops: [Slot([a, b, c]), Slot([d, e, f])],
+            tops,
+            is_open,
         }
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.tops[0].is_empty() && self.tops[1].is_empty()
+    }
+
+    /// None if the words are corrupt.
+    #[inline]
+    pub fn of([first, a, b, c, d, e, f]: [u64; 7]) -> Option<Head> {
+        Some(Head {
+            kind: Kind::from_code((first >> KIND_SHIFT) as u8).filter(|kind| kind.is_collection())?,
+            bytes: first & ((1 << OPEN_SHIFT) - 1),
+            is_open: first >> OPEN_SHIFT & 1 == 1,
+            tops: [Slot([a, b, c]), Slot([d, e, f])],
+        })
     }
 
     #[inline]
     pub fn to_value(&self) -> [[u8; 8]; 7] {
         let [Slot([a, b, c]), Slot([d, e, f])] = self.tops;
-        [self.bytes, a, b, c, d, e, f].map(u64::to_le_bytes)
+        [
+            self.bytes | u64::from(self.is_open) << OPEN_SHIFT | (self.kind as u64) << KIND_SHIFT,
+            a,
+            b,
+            c,
+            d,
+            e,
+            f,
+        ]
+        .map(u64::to_le_bytes)
     }
 }
 
@@ -137,6 +177,11 @@ impl Node {
             meta.0,
             u64::from(collection.slot) | u64::from(level) << LEVEL_SHIFT,
         ]
+    }
+
+    /// The collection in the header of a page.
+    pub fn collection_in([id, _, word]: [u64; 3]) -> CollectionId {
+        CollectionId { slot: word as u16, id }
     }
 
     #[inline]

@@ -3,13 +3,13 @@
 use super::{Element, Format, Key, Leaf, Node, Slot, BRANCH_SLOTS_MAX};
 use crate::layout::{Kind, Meta, Offset};
 use crate::memory::OwnerMap;
-use crate::parts::NAME_AT;
+use crate::parts::{long_rest_bytes, LONG_KEY_BYTES, LONG_START_AT, LONG_START_BYTES, NAME_AT};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 /// Levels fall along every path, so this bounds the depth. Even branches that are a third full reach 2^32 elements below it.
-const LEVELS_MAX: u8 = 16;
+pub const LEVELS_MAX: u8 = 16;
 /// No leaf's body is larger (`Format::page_bytes_max`, with a stream's field names).
 const BODY_BYTES_MAX: usize = 4096;
 const PREFETCHED_BYTES: u64 = 768;
@@ -56,6 +56,38 @@ impl Pages for OwnerMap {
 pub struct Buffers {
     leaf: Vec<u8>,
     element: Vec<u8>,
+}
+
+/// The element of the single leaf at a position.
+#[inline]
+pub fn single_in<'a>(pages: &'a impl Pages, at: u64, has_value: bool, buffers: &'a mut Buffers) -> Result<Element<'a>, Torn> {
+    let (meta, Buffers { leaf, element }) = (pages.open(at)?, buffers);
+    let deadline = if meta.has_deadline() { pages.words::<3>(at)[2] } else { 0 };
+    let [name, value] = single_spans(pages, at, meta, leaf)?;
+    Ok(Element {
+        name: pages.bytes(name.0, name.1, element)?,
+        value: pages.bytes(value.0, if has_value { value.1 } else { 0 }, leaf)?,
+        deadline,
+        is_chunk: meta.kind_code() == Kind::ListChunk as u8,
+    })
+}
+
+/// The positions and sizes of name and value in an opened single leaf.
+#[inline]
+pub fn single_spans(pages: &impl Pages, at: u64, meta: Meta, buffer: &mut Vec<u8>) -> Result<[(u64, usize); 2], Torn> {
+    let (key_at, key_bytes) = (at + meta.key_at(), meta.key_bytes() as usize);
+    let (value_at, value_bytes) = (at + meta.value_at(), meta.value_bytes() as usize);
+    if !meta.is_part() || key_bytes < NAME_AT {
+        return Err(Torn);
+    }
+    if key_bytes != LONG_KEY_BYTES {
+        return Ok([(key_at + NAME_AT as u64, key_bytes - NAME_AT), (value_at, value_bytes)]);
+    }
+    let rest = long_rest_bytes(pages.bytes(key_at, LONG_START_AT, buffer)?).min(value_bytes);
+    Ok([
+        (key_at + LONG_START_AT as u64, LONG_START_BYTES + rest),
+        (value_at + rest as u64, value_bytes - rest),
+    ])
 }
 
 pub struct View<'a, P> {
@@ -122,24 +154,8 @@ impl<P: Pages> View<'_, P> {
     }
 
     /// The element of a single leaf. Without `has_value`, a large value is not copied.
-    fn single(&mut self, slot: Slot, has_value: bool) -> Result<Element<'_>, Torn> {
-        let (meta, at) = (self.pages.open(slot.at())?, slot.at());
-        let name_bytes = (meta.key_bytes() as usize).checked_sub(NAME_AT).filter(|_| meta.is_part());
-        let deadline = if meta.has_deadline() {
-            self.pages.words::<3>(at)[2]
-        } else {
-            0
-        };
-        let value_bytes = if has_value { meta.value_bytes() as usize } else { 0 };
-        let Buffers { leaf, element } = self.buffers;
-        Ok(Element {
-            name: self
-                .pages
-                .bytes(at + meta.key_at() + NAME_AT as u64, name_bytes.ok_or(Torn)?, element)?,
-            value: self.pages.bytes(at + meta.value_at(), value_bytes, leaf)?,
-            deadline,
-            is_chunk: meta.kind_code() == Kind::ListChunk as u8,
-        })
+    pub fn single(&mut self, slot: Slot, has_value: bool) -> Result<Element<'_>, Torn> {
+        single_in(self.pages, slot.at(), has_value, self.buffers)
     }
 
     /// How the first key below a slot compares with `key`.
@@ -288,6 +304,40 @@ impl<P: Pages> View<'_, P> {
         }
         // Skipping all slots has validated none of their counts.
         self.pages.open(node.at).map(|_| ControlFlow::Continue(()))
+    }
+
+    /// The leaf that has this rank, which must exist, and the rank within that leaf.
+    #[inline]
+    pub fn leaf_at(&self, mut rank: u64) -> Result<(Slot, u64), Torn> {
+        let (mut slot, mut above) = (self.top, LEVELS_MAX);
+        while above > 1 && !slot.is_single() {
+            let node = self.node(slot, above)?;
+            for number in 0..if node.level == 0 { 0 } else { node.slots() } {
+                slot = self.slot(node, number);
+                let Some(left) = rank.checked_sub(slot.count()) else { break };
+                rank = left;
+            }
+            above = node.level;
+        }
+        Ok((slot, rank))
+    }
+
+    /// The single leaf of this key, if its element is one.
+    pub fn single_of(&mut self, key: Key) -> Result<Option<Slot>, Torn> {
+        let (mut slot, mut above) = (self.top, LEVELS_MAX);
+        while !slot.is_empty() && !slot.is_single() {
+            let node = self.node(slot, above)?;
+            if node.level == 0 {
+                return Ok(None);
+            }
+            let number = self.child(node, key)?;
+            (slot, above) = (self.slot(node, number), node.level);
+        }
+        if slot.is_empty() {
+            return Ok(None);
+        }
+        self.pages.open(slot.at())?;
+        Ok(self.compare_first(slot, above, key)?.is_eq().then_some(slot))
     }
 
     /// Call `take` with the position and size of every page and single leaf.

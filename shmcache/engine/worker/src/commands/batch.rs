@@ -22,7 +22,7 @@ pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
 /// The batch may have the commands of `scripting`.
 pub const FLAG_SCRIPTS: u32 = 4;
-/// As `header::BRIEF`.
+/// The reply is full at `BRIEF_REPLY_BYTES`.
 pub const FLAG_BRIEF: u32 = 1 << 16;
 const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
 

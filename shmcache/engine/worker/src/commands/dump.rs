@@ -3,7 +3,7 @@
 //! An import of ours may bring a collection in several payloads: RESTORE ... APPEND adds the elements of one to what is there.
 
 use super::write::invalid_expire;
-use crate::owner::collections::large::{bytes_within, decode, Element, Large, Opened};
+use crate::owner::collections::large::{decode, Element, Large, Opened};
 use crate::owner::collections::list::End;
 use crate::owner::collections::score_sort;
 use crate::owner::collections::stream::{State, STATE};
@@ -69,14 +69,12 @@ fn dump_large(owner: &mut Owner, large: &Large, room: ReplyRoom) -> Result<Writi
             .try_for_each(|element| put(&mut writing, &[], element, 0))?;
         return Ok(writing);
     }
-    let owner = &*owner;
-    let living = || owner.each_item(large).filter(|&item| owner.item_lives(item));
-    let earliest = match large.kind {
-        Kind::Hash => living().map(|item| owner.item_deadline(item)).filter(|&at| at != 0).min(),
-        _ => None,
-    };
-    let mut writing = Writing::new(large.kind, earliest.unwrap_or(0), false);
-    living().try_for_each(|item| put(&mut writing, owner.item_name(item), owner.item_value(item), owner.item_deadline(item)))?;
+    let head = owner.head(large.collection(), large.kind);
+    let fields = (head.tops[0].expiry() != 0).then(|| owner.items(large).all());
+    let deadlines = fields.into_iter().flatten().filter(|item| owner.is_live(item)).map(|item| item.deadline);
+    let mut writing = Writing::new(large.kind, deadlines.filter(|&at| at != 0).min().unwrap_or(0), false);
+    let fits = owner.each_element(&head, |item| !owner.is_live(&item) || put(&mut writing, item.name, item.value, item.deadline).is_ok());
+    fits.then_some(()).ok_or(protocol::Refused::ReplyTooLarge)?;
     Ok(writing)
 }
 
@@ -152,7 +150,7 @@ pub fn restore(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
         }
     } else {
         // All of it is looked through before any of it counts.
-        let (living, bytes) = count(&payload, owner.expiry_ms())?;
+        let (living, bytes) = count(owner, &payload)?;
         if is_gone || living == 0 && !options.append {
             owner.remove(key);
         } else if taken && options.append {
@@ -177,12 +175,12 @@ fn is_living(deadline: u64, now_ms: u64) -> bool {
 }
 
 /// How many elements have not expired, and about what they take. Only a stream may have had none.
-fn count(payload: &Payload, now_ms: u64) -> Result<(usize, u64), Fail> {
+fn count(owner: &Owner, payload: &Payload) -> Result<(usize, u64), Fail> {
     let (mut all, mut living, mut bytes) = (0, 0, 0);
     payload.visit(&mut |name, value, deadline| {
         all += 1;
-        living += is_living(deadline, now_ms) as usize;
-        bytes += bytes_within(payload.kind, name, value);
+        living += is_living(deadline, owner.expiry_ms()) as usize;
+        bytes += owner.bytes_within(payload.kind, name.len(), value.len());
         Ok(())
     })?;
     if all == 0 {
@@ -234,7 +232,7 @@ fn fill(
                 value: value.to_vec(),
                 deadline,
             });
-            bytes += bytes_within(large.kind, name, value);
+            bytes += owner.bytes_within(large.kind, name.len(), value.len());
             if batch.len() == BATCH || bytes > BATCH_BYTES {
                 put(owner, &batch)?;
                 batch.clear();

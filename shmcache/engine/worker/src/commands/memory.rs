@@ -1,18 +1,14 @@
 //! MEMORY USAGE: what a key takes.
 
 use crate::owner::collections::large::Opened;
-use crate::owner::collections::order::{Item, Order};
-use crate::owner::collections::stream::STATE;
 use crate::owner::Owner;
 use protocol::number::int_arg;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
-use shm::layout::classes::{COLLECTION_BYTES, ITEM_BYTES};
+use shm::layout::classes::{entry_footprint, COLLECTION_BYTES};
 use shm::layout::{Kind, Meta, Offset, WORD};
 use shm::parts::CollectionId;
-
-/// Parts that are looked at if nobody says how many.
-const SAMPLES: usize = 5;
+use shm::tree::{Head, HEAD_KEY_BYTES};
 
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     if !args[1].eq_ignore_ascii_case(b"usage") {
@@ -22,17 +18,14 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     if args.len() < 3 {
         return Err(Fail::arity("memory|usage"));
     }
-    let mut samples = SAMPLES;
+    // The size is exact, so SAMPLES is only checked.
     let mut options = args[3..].iter();
     while let Some(option) = options.next() {
         let value = options
             .next()
             .filter(|_| option.eq_ignore_ascii_case(b"samples"))
             .ok_or_else(Fail::syntax)?;
-        samples = match usize::try_from(int_arg(value)?).map_err(|_| Fail::syntax())? {
-            0 => usize::MAX,
-            some => some,
-        };
+        usize::try_from(int_arg(value)?).map_err(|_| Fail::syntax())?;
     }
     let Some(entry) = owner.lookup(args[2]) else {
         out.nil();
@@ -42,37 +35,25 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let mut bytes = owner.footprint(entry.offset);
     if kind.is_collection() {
         if let Opened::Large(large) = owner.opened(args[2], kind, entry) {
-            let length = owner.length(&large);
-            bytes += parts_bytes(owner, owner.known_order(&large), length, samples);
+            bytes += owner.bytes_below_root(large.collection(), kind);
         }
     }
     out.int(bytes as i64);
     Ok(())
 }
 
-/// Exact if there are as many samples as elements, else the mean of the samples' elements times their number. Samples lie at even distances.
-fn parts_bytes(owner: &Owner, order: Order, length: usize, samples: usize) -> u64 {
-    let bytes = |item: Item| owner.footprint(Offset(item.at())) + ITEM_BYTES;
-    if samples >= length {
-        return COLLECTION_BYTES + order.iter().map(bytes).sum::<u64>();
-    }
-    let sampled = (0..samples).filter_map(|number| {
-        let rank = number as u128 * length as u128 / samples as u128;
-        order.get(order.at_rank(rank as usize))
-    });
-    let mean = sampled.map(|item| bytes(item) as f64 / item.elements() as f64).sum::<f64>() / samples as f64;
-    COLLECTION_BYTES + (mean * length as f64) as u64
-}
-
 impl Owner {
     /// Bytes and elements of the large collection with this id.
-    pub fn collection_size(&self, id: CollectionId, samples: usize) -> Option<(u64, usize)> {
-        let (root, _, order) = self.collection(id)?;
-        let elements = match self.meta_of(root).kind() {
-            Kind::Stream => order.rank(order.first_not(|item| self.item_name(*item) < STATE)),
-            _ => order.len(),
-        };
-        Some((self.footprint(root) + parts_bytes(self, order, order.len(), samples), elements))
+    pub fn collection_size(&self, id: CollectionId) -> Option<(u64, usize)> {
+        let (root, _) = self.collection(id)?;
+        let kind = self.meta_of(root).kind();
+        Some((self.footprint(root) + self.bytes_below_root(id, kind), self.head(id, kind).tops[0].count() as usize))
+    }
+
+    fn bytes_below_root(&self, id: CollectionId, kind: Kind) -> u64 {
+        let head = self.head(id, kind);
+        let meta = Meta::of_head(HEAD_KEY_BYTES, Head::BYTES, head.tops[0].expiry() != 0);
+        COLLECTION_BYTES + entry_footprint(meta.entry_bytes()) + WORD + head.bytes
     }
 
     /// Bytes that an entry takes in the heap and in the index.

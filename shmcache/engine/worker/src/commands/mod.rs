@@ -9,7 +9,6 @@ pub(crate) mod lists;
 mod memory;
 pub(crate) mod names;
 mod object;
-pub(crate) mod picks;
 pub(crate) mod readiness;
 pub mod server;
 mod runs;

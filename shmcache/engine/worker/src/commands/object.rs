@@ -61,8 +61,8 @@ fn set_encoding(owner: &mut Owner, key: &[u8], entry: &Entry) -> &'static str {
     match owner.opened(key, Kind::Set, *entry) {
         Opened::Large(large) if owner.length(&large) > INTSET_MAX => "hashtable",
         Opened::Large(large) => {
-            let mut items = owner.known_order(&large).iter();
-            let integers = items.all(|item| parse_int(owner.item_name(item)).is_some());
+            let mut items = owner.items(&large).all();
+            let integers = items.all(|item| parse_int(item.name).is_some());
             if integers {
                 "intset"
             } else {

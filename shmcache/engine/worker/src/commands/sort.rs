@@ -231,7 +231,7 @@ fn elements_of(owner: &mut Owner, key: &[u8], options: &mut Options) -> Result<V
             None => owner.small(entry).strings().take(ranks.end).skip(ranks.start).collect(),
         },
         Opened::Large(large) if kind == Kind::List => owner.list_range(large, ranks).collect(),
-        Opened::Large(large) => owner.known_order(large).range(ranks).map(|item| owner.item_name(item)).collect(),
+        Opened::Large(large) => owner.items(large).range(ranks).map(|item| item.name).collect(),
     };
     if is_reversed {
         elements.reverse();
@@ -344,10 +344,10 @@ fn look_up(owner: &mut Owner, keys: &[&[u8]], field: Option<&[u8]>, room: &mut R
                 Err(_) | Ok(Opened::Missing) => None,
                 Ok(Opened::Compact(entry)) => Compact::field(&owner.small(&entry), field).map(|value| room.copy(value)),
                 Ok(Opened::Large(large)) => {
-                    let part = owner.part(&large, field);
+                    let value = owner.part(&large, field).map(|item| room.copy(item.value));
                     // One of very many hashes, perhaps, and done with.
                     owner.unpin();
-                    part.map(|part| room.copy(owner.element_value(&part)))
+                    value
                 }
             },
         };

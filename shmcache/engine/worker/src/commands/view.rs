@@ -1,27 +1,17 @@
 //! What the reading commands see of an owner's shard.
 
-use super::hashes::live_items;
-use super::picks::random_items;
-use crate::owner::collections::large::{Large, Opened};
-use crate::owner::collections::long_names::key_of;
-use crate::owner::collections::order::{Item, Order};
-use crate::owner::collections::{score_sort, sort_score};
 use crate::owner::{Entry, Owner};
 use protocol::reply::ReplyRoom;
-use protocol::Fail;
-use reads::hashes::Pair;
-use reads::random::{Dice, Wanted};
 use reads::scan::{Names, Walk};
-use reads::view::{Busy, Elements, Part, Seen, View};
-use reads::zset_view::Scored;
-use shm::layout::roots::score_of;
+use reads::view::{Busy, Part, Seen, View};
 use shm::layout::{IndexState, Kind};
+use shm::memory::OwnerMap;
 use shm::parts::CollectionId;
-use std::ops::Range;
+use shm::tree::{Torn, Trees};
 
 impl View for Owner {
     const CONCURRENT: bool = false;
-    type Large<'a> = Ordered<'a>;
+    type Pages<'a> = OwnerMap;
 
     fn reply_room(&self) -> ReplyRoom {
         Owner::reply_room(self)
@@ -56,30 +46,14 @@ impl View for Owner {
     }
 
     #[inline]
-    fn large(&mut self, key: &[u8], kind: Kind) -> Result<Ordered<'_>, Fail> {
-        let large = open_large(self, key, kind)?;
-        self.order(&large);
-        Ok(Ordered {
-            owner: self,
-            order: self.known_order(&large),
-            large,
-        })
-    }
-
-    fn large_rank(&mut self, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Fail> {
-        let large = open_large(self, key, Kind::Zset)?;
-        let score = self.part(&large, member).map(|entry| score_of(self.element_value(&entry)));
-        let length = self.length(&large);
-        Ok(score.and_then(|score| {
-            let (position, there) = self.find_in_order(&large, score_sort(score), member);
-            there.then(|| (self.known_order(&large).rank(position), score, length))
-        }))
-    }
-
-    fn long_part(&mut self, collection: CollectionId, name: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
-        Ok(self
-            .lookup(&key_of(collection, name))
-            .map(|part| self.element_value(&part).to_vec()))
+    fn trees<T>(
+        &mut self,
+        _: &[u8],
+        kind: Kind,
+        collection: CollectionId,
+        read: impl FnOnce(&mut Trees<'_, OwnerMap>, u64) -> Result<T, Torn>,
+    ) -> Result<T, Busy> {
+        Ok(self.with_trees(self.head(collection, kind), |trees| read(trees, self.expiry_ms())))
     }
 
     fn draw(&mut self) -> u64 {
@@ -163,69 +137,3 @@ impl Walk for Owner {
 
 /// Entries of a bucket are on their way to the cache so many buckets before its turn.
 const BUCKETS_AHEAD: u64 = 4;
-
-/// A part as score and member.
-pub fn scored(owner: &Owner, item: Item) -> Scored<'_> {
-    (score_of(owner.item_value(item)), owner.item_name(item))
-}
-
-#[inline]
-fn open_large(owner: &mut Owner, key: &[u8], kind: Kind) -> Result<Large, Fail> {
-    match owner.open(key, kind)? {
-        Opened::Large(large) => Ok(large),
-        _ => unreachable!("nothing came between the two looks"),
-    }
-}
-
-pub struct Ordered<'a> {
-    owner: &'a Owner,
-    order: Order<'a>,
-    large: Large,
-}
-
-impl Ordered<'_> {
-    fn pairs_of(&self, items: Vec<Item>) -> impl ExactSizeIterator<Item = Pair<'_>> {
-        items
-            .into_iter()
-            .map(|item| (self.owner.item_name(item), self.owner.item_value(item)))
-    }
-}
-
-impl Elements for Ordered<'_> {
-    fn count(&self) -> usize {
-        self.order.len()
-    }
-
-    fn pairs(&self) -> impl ExactSizeIterator<Item = Pair<'_>> {
-        self.pairs_of(live_items(self.owner, &self.large))
-    }
-
-    fn random(&self, wanted: Wanted, dice: &mut Dice) -> impl ExactSizeIterator<Item = Pair<'_>> {
-        self.pairs_of(random_items(self.owner, &self.large, wanted, dice))
-    }
-
-    fn values<'a>(&'a self, ranks: Range<usize>, visit: impl FnMut(&'a [u8])) {
-        self.owner.list_range(&self.large, ranks).for_each(visit);
-    }
-
-    fn scored<'a>(&'a self, ranks: Range<usize>, backward: bool, mut visit: impl FnMut(Scored<'a>)) {
-        let visit = |item| visit(scored(self.owner, item));
-        match backward {
-            false => self.order.range(ranks).for_each(visit),
-            true => self
-                .order
-                .backward(self.order.at_rank(ranks.end))
-                .take(ranks.len())
-                .for_each(visit),
-        }
-    }
-
-    fn scores_before(&self, before: impl Fn(f64) -> bool) -> usize {
-        self.order.rank(self.order.first_not(|item| before(sort_score(item.sort))))
-    }
-
-    fn members_before(&self, before: impl Fn(&[u8]) -> bool) -> usize {
-        self.order
-            .rank(self.order.first_not(|item| before(self.owner.item_name(*item))))
-    }
-}

@@ -14,10 +14,11 @@ use protocol::{Args, Fail};
 use shm::layout::roots::root_id;
 use shm::layout::Kind;
 use shm::memory::ReaderMap;
-use shm::parts::part_key;
+use shm::parts::CollectionId;
 use shm::reader::moment::Moment;
 use shm::reader::{Glimpse, ShardReader, Unread};
 use shm::slots::slot_of;
+use shm::tree::Trees;
 
 /// It covers a root, and the state of a stream.
 const COPIED_BYTES_MAX: u64 = 64;
@@ -87,9 +88,12 @@ impl Owner {
                 None => None,
                 // With active-active peers, an entry may be newer than its stream's state.
                 Some((kind, root)) if kind == Kind::Stream as u8 && self.has_one_writer() => {
-                    let name = part_key(slot_of(key), root_id(&root).ok_or(Unread::Busy)?, STATE);
-                    let (_, state) = moment.peek(reader.route(), &name, copy)?.ok_or(Unread::Busy)?;
-                    Some(State::of_value(&state).last)
+                    let (slot, id) = (slot_of(key), root_id(&root).ok_or(Unread::Busy)?);
+                    let state = reader.read_trees(CollectionId { slot, id }, |pages, &head| {
+                        let buffers = &mut Default::default();
+                        Trees { pages, head, buffers }.get(STATE, |state| State::of_value(state.value))
+                    });
+                    Some(state?.flatten().ok_or(Unread::Busy)?.last)
                 }
                 Some(_) => return Err(Unread::Busy),
             });

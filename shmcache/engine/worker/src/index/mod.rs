@@ -46,6 +46,14 @@ pub struct Found {
     pub meta: Meta,
 }
 
+impl Found {
+    /// A single leaf of a tree, for the rules that it shares with the index's entries. It has no place or word.
+    pub fn unlinked(offset: Offset, meta: Meta) -> Found {
+        let (place, word) = (Place { bucket: 0, at: 0 }, IndexWord::EMPTY);
+        Found { place, word, offset, meta }
+    }
+}
+
 /// Keys whose memory is fetched at a time: about what a core keeps track of.
 pub const PREFETCHED: usize = 16;
 /// Overflow buckets of a chain that are prefetched. Longer chains are rare.

@@ -3,6 +3,7 @@
 
 use super::budget::admission::Reserve;
 use super::budget::room::LARGE_COMMAND_BYTES;
+use super::collections::replay::is_element;
 use super::{Entry, Owner};
 use crate::index::{Found, PREFETCHED};
 use protocol::Refused;
@@ -10,7 +11,6 @@ use shm::layout::*;
 use shm::log::record::{record_bytes, records, Effect, Record, HEADER_BYTES};
 use shm::log::sweep::Sweep;
 use shm::log::Body;
-use shm::parts::is_part_key;
 use std::collections::VecDeque;
 
 /// New memory is prefaulted only for at least this many bytes of records, because fewer may leave most of it unused.
@@ -70,7 +70,15 @@ impl Owner {
         let mut group: Vec<Record> = Vec::new();
         let mut start = 0;
         self.replay_each(data, |owner, record, end| {
+            if end <= start {
+                return Ok(());
+            }
             owner.admit_loaded();
+            let may_be_trim = record.more && record.effect == Effect::Delete && group.is_empty();
+            if let Some((bytes, count)) = may_be_trim.then(|| owner.replay_trim(&data[start..])).flatten() {
+                (start, effective) = (start + bytes, effective + count);
+                return Ok(());
+            }
             let single = !record.more && group.is_empty();
             check(&record, std::mem::replace(&mut start, end), single)?;
             if single {
@@ -187,6 +195,9 @@ impl Owner {
         if self.comes_too_late(record) {
             return Ok(false);
         }
+        if let Some(is_effective) = is_element(record).then(|| self.replay_element(record)).transpose()?.flatten() {
+            return Ok(is_effective);
+        }
         let origin = record.origin();
         self.prepare_for_root(record);
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
@@ -197,10 +208,6 @@ impl Owner {
             if self.confirms(found, record) {
                 self.clear_stale(found);
                 return Ok(false);
-            }
-            if !self.knows_parts() && self.origin_of(found) == origin && self.is_large_root(found) {
-                // `follows_hiding` needs the subkeys. An error means a corrupt region, which `tick` reports.
-                let _ = self.find_parts();
             }
             if !self.gives_way(found, record) {
                 return Ok(false);
@@ -308,7 +315,7 @@ impl Owner {
 
     /// True if the key's slot was flushed, or its collection deleted, after the record was made, or if this shard has dropped that collection.
     #[inline]
-    fn comes_too_late(&self, record: &Record) -> bool {
+    pub(super) fn comes_too_late(&self, record: &Record) -> bool {
         !self.has_one_writer() && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
             || self.is_for_dropped_subkey(record)
     }
@@ -327,7 +334,7 @@ impl Owner {
     /// Whether a full sync's record equals the stale entry. Values are compared too, because a replaced primary and its successor
     /// may have given one stamp to different values.
     #[inline]
-    fn confirms(&self, found: &Found, record: &Record) -> bool {
+    pub(super) fn confirms(&self, found: &Found, record: &Record) -> bool {
         if !found.meta.is_stale() || record.effect != Effect::Set || self.origin_of(found) != record.origin() {
             return false;
         }
@@ -408,6 +415,7 @@ impl Owner {
                     Body::Libraries(libraries) => self.replay_libraries(record, libraries)?,
                     _ if self.comes_too_late(record) => {}
                     Body::Notice(write) => self.replay_notice(&write),
+                    Body::Write if is_element(record) => effective += u64::from(self.replay_element(record)? == Some(true)),
                     Body::Write | Body::PermitGap | Body::CollectionTombstone(_) => {
                         effective += self.replay_in_group(record)? as u64
                     }
@@ -503,9 +511,10 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
         return Err(ApplyError::Corrupt(at, "its stamp is thousands of years ahead"));
     }
     match record.effect {
-        Effect::Set if record.kind != Kind::String && !record.kind.is_collection() && !is_part_key(record.key) => Err(
-            ApplyError::Corrupt(at, "its value belongs to a collection, but its key is no subkey"),
-        ),
+        Effect::Set if record.kind.whole().is_some() != is_element(record) => Err(ApplyError::Corrupt(
+            at,
+            "only an element of a collection may have a subkey, and it must have one",
+        )),
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
         Effect::Patch if record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
         Effect::Splice if !record.kind.is_collection() => Err(ApplyError::Corrupt(at, "it changes no collection")),

@@ -104,7 +104,7 @@ impl Owner {
             (header::HEAP_BASE, heap_base),
             // Keys that collide on purpose must not be computable.
             (header::HASH_SEED, random_u64()),
-            (header::PARTS_MARKED, 1),
+            (header::ELEMENTS, header::ELEMENTS_IN_TREES),
             (header::SHARD, options.shard),
             (header::SHARDS, options.shards),
             (header::IS_SPREAD, options.is_spread.into()),

@@ -8,7 +8,6 @@ use super::Owner;
 use crate::index::Found;
 use shm::layout::*;
 use shm::log::Effect;
-use shm::parts::CollectionId;
 use smallvec::SmallVec;
 
 /// With so many deadlines, entries are not in the processor's cache, and each visit to a bucket is expensive.
@@ -113,15 +112,10 @@ impl Owner {
             self.note_forgotten(self.map.stamp(found.offset));
             return self.unlink(found);
         }
-        if let Some(id) = self.erase_expired(found).filter(|_| !self.in_group()) {
-            self.drop_if_emptied(id);
+        if !found.meta.is_head() {
+            self.erase(found, Effect::Expired);
+        } else if !self.expire_fields(found.offset) {
+            self.deadlines.note(found.place.bucket, self.now_ms + RENEWAL_POLL_MS);
         }
-    }
-
-    /// Returns the hash, if the entry was a field. Without fields, the hash goes at a later tick at the latest.
-    pub(super) fn erase_expired(&mut self, found: &Found) -> Option<CollectionId> {
-        let id = found.meta.is_part().then(|| self.part_id(found.offset));
-        self.erase(found, Effect::Expired);
-        id.inspect(|&id| self.drop_if_emptied_soon(id))
     }
 }

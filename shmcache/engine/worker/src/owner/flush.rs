@@ -72,8 +72,11 @@ impl Owner {
         if all_older && all_inside && remembered {
             self.drop_all();
         } else if !self.is_vacant(&slots) {
-            for bucket in 0..self.index.state.buckets() {
+            // Tombstones of elements may split buckets, which moves keys to the end.
+            let mut bucket = 0;
+            while bucket < self.index.state.buckets() {
                 self.flush_bucket(bucket, origin, scope, !remembered);
+                bucket += 1;
             }
         }
         // The flush itself covers their subkeys.
@@ -89,6 +92,8 @@ impl Owner {
                 words.push(word);
             }
         });
+        let (heads, words): (Vec<_>, Vec<_>) = words.into_iter().partition(|&word| self.has_stamped_leaves(word, origin));
+        let heads: Vec<_> = heads.into_iter().map(|word| self.collection_at(word.offset())).collect();
         for word in words {
             let Some(found) = self.found_word(bucket, word) else {
                 continue;
@@ -99,10 +104,20 @@ impl Owner {
                 self.bury(&key, origin);
             }
         }
+        heads.into_iter().for_each(|id| self.remove_older(id, origin, bury));
+    }
+
+    /// Whether this is a head whose elements a flush has to compare one by one.
+    fn has_stamped_leaves(&self, word: IndexWord, flush: Origin) -> bool {
+        self.needs_stamp(flush) && self.map.meta(word.offset()).is_head()
     }
 
     fn is_flushed(&self, word: IndexWord, origin: Origin, scope: &[u8]) -> bool {
-        self.origin_at(word.offset()) < origin && in_scope(scope, slot_of(self.key_at(word.offset())))
+        let is_older = || match self.has_stamped_leaves(word, origin) {
+            true => self.has_element(word.offset(), |own| own < origin),
+            false => self.origin_at(word.offset()) < origin,
+        };
+        in_scope(scope, slot_of(self.key_at(word.offset()))) && is_older()
     }
 
     /// Replay a flush. `newest` is the largest stamp seen before it. One that would change nothing is not logged again.

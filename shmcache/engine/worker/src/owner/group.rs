@@ -71,6 +71,8 @@ pub struct Group {
     undo: Option<Undo>,
     /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
     listed: Vec<usize>,
+    /// Likewise for the writes of elements, which the trees' drafts have.
+    listed_elements: Vec<usize>,
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
     /// It runs after the group's writes are linked.
@@ -107,7 +109,9 @@ impl Owner {
 
     /// Whether the open group has done anything.
     pub fn has_writes(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty()) || self.libraries.is_changed()
+        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty())
+            || !self.collections.drafts.is_empty()
+            || self.libraries.is_changed()
     }
 
     pub fn open_group(&mut self) {
@@ -190,7 +194,7 @@ impl Owner {
         self.open_group();
         let written = writes(self);
         // A trim does not know its length beforehand.
-        let is_long = is_long || self.group.as_ref().is_some_and(|group| group.overlay.writes.len() > MANY_WRITES);
+        let is_long = is_long || self.collections.drafts.writes.writes.len() > MANY_WRITES;
         let result = match written {
             Ok(_) if is_long && self.exceeds_frame() => None,
             Ok(value) => match self.commit_group() {
@@ -227,7 +231,9 @@ impl Owner {
         }
         group.undo = Some(Undo { length: group.overlay.writes.len(), replaced: SmallVec::new() });
         let savepoint = group.notices.savepoint();
+        self.collections.drafts.begin_savepoint();
         let result = writes(self);
+        self.end_savepoint(result.is_err());
         let Some(mut group) = self.group.take() else { return result };
         if result.is_err() {
             group.notices.roll_back(savepoint);
@@ -257,13 +263,11 @@ impl Owner {
     fn undo_write(&mut self, group: &mut Group, at: usize, before: Option<Pending>) {
         group.added = None;
         let overlay = &mut group.overlay;
-        let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
+        let undone = overlay.writes[at].pending;
         match before {
             Some(before) => overlay.writes[at].pending = before,
             None => overlay.pop(),
         }
-        let restored = overlay.find(self.index.hash(&key), &key).map(|at| overlay.writes[at].pending);
-        self.reorder_back(&key, undone, restored);
         self.free_pending(Some(undone));
     }
 
@@ -341,25 +345,7 @@ impl Owner {
     }
 
     pub(super) fn pend(&mut self, key: &[u8], offset: Option<Offset>, origin: Origin, effect: Effect) {
-        if is_part_key(key) {
-            // A walk that is still under way would find again what the group deletes.
-            let _ = self.find_parts();
-            let seen = self.visible(key);
-            self.collections
-                .reorder(&self.map, seen.map(|at| at.0), offset.map(|at| at.0), self.now_ms);
-        }
         self.add_write(key, Pending::new(offset, origin, effect, self.event()));
-    }
-
-    /// Replace a linked hash field in the open group. That saves the search in the hash's order, and the commit can overwrite the
-    /// entry in place. So the rest of the group must not read the field through that order.
-    pub(super) fn replace_field(&mut self, key: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {
-        let _ = self.find_parts();
-        let offset = self.new_entry(key, Kind::HashPart, value, deadline, self.coming_origin(), None)?;
-        let origin = self.next_entry_origin();
-        self.map.set_stamp(offset, origin.stamp);
-        self.add_write(key, Pending { keeps_order: true, ..Pending::new(Some(offset), origin, Effect::Set, self.event()) });
-        Ok(())
     }
 
     fn add_write(&mut self, key: &[u8], mut pending: Pending) {
@@ -393,12 +379,6 @@ impl Owner {
                 overlay.push(hash, key, pending);
             }
         }
-    }
-
-    /// The entry of a key as the group sees it.
-    pub(super) fn visible(&self, key: &[u8]) -> Option<Offset> {
-        let pending = self.pending_write(self.index.hash(key), key);
-        pending.map_or_else(|| self.linked(key), |pending| pending.offset)
     }
 
     /// Whether the open group has done something to the key.
@@ -471,14 +451,6 @@ impl Owner {
             .map(|found| found.offset)
     }
 
-    /// Take a write of a part out of its collection's order. `restored`: the group's write before it.
-    fn reorder_back(&mut self, key: &[u8], undone: Pending, restored: Option<Pending>) {
-        if is_part_key(key) {
-            let to = restored.map_or_else(|| self.linked(key), |pending| pending.offset);
-            self.collections.reorder(&self.map, undone.offset.map(|at| at.0), to.map(|at| at.0), self.now_ms);
-        }
-    }
-
     pub fn abandon_group(&mut self) {
         self.end_script_effects(false);
         self.drop_others();
@@ -486,7 +458,7 @@ impl Owner {
         let Some(Group { overlay, .. }) = self.group.take() else { return };
         self.end_group_operands();
         self.release_reserved();
-        overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
+        self.end_drafts(false);
         overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = overlay.recycled();
     }

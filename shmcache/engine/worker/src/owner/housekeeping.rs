@@ -78,6 +78,9 @@ impl Owner {
     }
 
     fn entry_digest(&self, entry: &Entry) -> u64 {
+        if entry.meta.is_head() {
+            return self.elements_digest(entry.offset);
+        }
         let key = xxhash_rust::xxh3::xxh3_64(self.key_at(entry.offset));
         let value = xxhash_rust::xxh3::xxh3_64_with_seed(self.value(entry), key);
         let rest = [
@@ -91,13 +94,27 @@ impl Owner {
         xxhash_rust::xxh3::xxh3_64(&rest)
     }
 
+    /// Elements of node 0 count without their stamps, because packed ones have none.
+    fn elements_digest(&self, head: Offset) -> u64 {
+        let (seed, mut sum) = (self.collection_at(head).id, 0u64);
+        super::collections::tree::items::each_element(&self.map, &self.head_at(head).head, |element, single| {
+            let origin = single.map(|single| self.origin_at(single)).filter(|origin| origin.node != 0);
+            let rest = origin.map_or(0, |origin| origin.stamp.rotate_left(9) ^ u64::from(origin.node)) ^ element.deadline;
+            let name = xxhash_rust::xxh3::xxh3_64_with_seed(element.name, seed ^ rest);
+            let digest = xxhash_rust::xxh3::xxh3_64_with_seed(element.value, name);
+            sum = sum.wrapping_add(if self.is_live(&element) { digest } else { 0 });
+            true
+        });
+        sum
+    }
+
     /// Walk everything and check that the accounts add up.
     pub fn verify(&mut self) -> Result<u64, String> {
         self.finish_walk()?;
+        while self.free_garbage() {}
         let (mut keys, mut tombstones, mut parts, mut expires) = (0, 0, 0, 0);
         let (mut bytes, mut foreign) = (self.heap.aside_bytes(), 0);
         let (mut error, mut databases) = (None, shm::databases::Counts::default());
-        let marks_parts = self.map.load(header::PARTS_MARKED) != 0;
         for bucket in 0..self.index.state.buckets() {
             if self.map.load(self.index.bucket_at(bucket)) & 1 == 1 {
                 return Err(format!("bucket {bucket} is marked as being changed"));
@@ -109,6 +126,11 @@ impl Owner {
                     tombstones += 1;
                 } else if meta.is_part() {
                     parts += 1;
+                    match meta.is_head().then(|| self.verify_tree(offset)) {
+                        Some(Ok(taken)) => bytes += taken,
+                        Some(Err(wrong)) => error = Some(wrong),
+                        None => error = Some(format!("the index has an element at {}", offset.at())),
+                    }
                 } else {
                     keys += 1;
                     expires += meta.has_deadline() as u64;
@@ -132,7 +154,7 @@ impl Owner {
                         "the entry at {} and its index word disagree about a tombstone",
                         offset.at()
                     ));
-                } else if marks_parts && meta.is_part() != word.is_part() {
+                } else if meta.is_part() != word.is_part() {
                     error = Some(format!(
                         "the entry at {} and its index word disagree about being a part",
                         offset.at()
@@ -165,7 +187,7 @@ impl Owner {
         if self.census().is_some_and(|census| (census.total_entries(), census.foreign_entries) != (keys + tombstones + parts, foreign)) {
             return Err(format!("the count by slots does not add up to the index, which has {foreign} foreign entries"));
         }
-        self.verify_collections()?;
+        self.verify_consumers()?;
         let chains: u64 = self
             .heap
             .used_bytes()

@@ -222,10 +222,10 @@ impl Owner {
         (self.map.load(header::SHARD), self.map.load(header::SHARDS))
     }
 
-    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts, and the orders of large collections.
+    /// What counts against the memory limit: entries, overflow buckets, buckets, marks, ghosts, and the records of large collections.
     #[inline]
     pub fn used_bytes(&self) -> u64 {
-        let private = self.evictor.charged_bytes() + self.order_bytes();
+        let private = self.evictor.charged_bytes() + self.collection_bytes();
         self.heap.used_bytes() + self.index.used_bytes() / BUCKET_BYTES * (BUCKET_BYTES + WORD) + private
     }
 
@@ -251,7 +251,7 @@ impl Owner {
         if found.meta.has_deadline() && self.is_expired(&entry) {
             // A replica deletes when its primary says so.
             if self.removes_keys() && !self.is_foreign(found.offset) && (REPLACES || !self.awaits_renewal(&found)) {
-                self.erase_expired(&found);
+                self.erase(&found, shm::log::Effect::Expired);
             }
             return None;
         }
@@ -359,7 +359,7 @@ impl Owner {
                 meta: self.map.meta(word.offset()),
                 place: Some(place),
             };
-            if !word.is_tombstone() && !self.is_expired(&entry) {
+            if !word.is_tombstone() && (entry.meta.is_head() || !self.is_expired(&entry)) {
                 visit(entry);
             }
         });

@@ -30,8 +30,6 @@ pub struct Pending {
     pub existed: Option<bool>,
     /// The same for keyspace events, if this write has replaced one that left a notice.
     pub announced: Option<bool>,
-    /// It replaces a hash field, whose old entry stays in the collection's order until the commit.
-    pub keeps_order: bool,
 }
 
 impl Pending {
@@ -44,7 +42,6 @@ impl Pending {
             event,
             existed: None,
             announced: None,
-            keeps_order: false,
         }
     }
 
@@ -61,7 +58,7 @@ impl Pending {
     }
 }
 
-pub struct Write {
+pub struct Write<P = Pending> {
     /// In the arena.
     key_at: usize,
     pub key_bytes: u32,
@@ -69,23 +66,31 @@ pub struct Write {
     pub hash: u64,
     /// How far back the previous write with this hash is.
     earlier: Option<NonZeroU32>,
-    pub pending: Pending,
+    pub pending: P,
 }
 
-// A group that copies a large collection has a write for each subkey.
-const _: () = assert!(size_of::<Write>() <= 64);
-
-#[derive(Default)]
-pub struct Overlay {
+pub struct Overlay<P = Pending> {
     keys: Vec<u8>,
-    pub writes: Vec<Write>,
+    pub writes: Vec<Write<P>>,
     /// By hash: the latest write.
     latest: HashMap<u64, usize, BuildHasherDefault<IdHasher>>,
     /// The writes before this one belong to earlier units.
     pub unit_start: usize,
 }
 
-impl Overlay {
+impl<P> Default for Overlay<P> {
+    fn default() -> Self {
+        let (keys, writes, latest, unit_start) = Default::default();
+        Overlay {
+            keys,
+            writes,
+            latest,
+            unit_start,
+        }
+    }
+}
+
+impl<P> Overlay<P> {
     #[inline]
     pub fn key(&self, at: usize) -> &[u8] {
         let write = &self.writes[at];
@@ -103,10 +108,10 @@ impl Overlay {
     }
 
     #[inline]
-    pub fn push(&mut self, hash: u64, key: &[u8], pending: Pending) {
+    pub fn push(&mut self, hash: u64, key: &[u8], pending: P) {
         let (at, key_at) = (self.writes.len(), self.keys.len());
         if at == LARGE_WRITES {
-            self.writes.reserve(LARGE_STEP_BYTES / size_of::<Write>());
+            self.writes.reserve(LARGE_STEP_BYTES / size_of::<Write<P>>());
             self.keys.reserve(LARGE_STEP_BYTES);
         }
         let distance = |earlier: usize| NonZeroU32::new((at - earlier).try_into().expect("the overlay is below 256 GB"));
@@ -132,14 +137,14 @@ impl Overlay {
     }
 
     /// Each key with its latest write.
-    pub fn latest(&self) -> impl Iterator<Item = (&[u8], &Write)> {
+    pub fn latest(&self) -> impl Iterator<Item = (&[u8], &Write<P>)> {
         let all = self.writes.iter().enumerate();
         all.filter(|(at, write)| self.find(write.hash, self.key(*at)) == Some(*at))
             .map(|(at, write)| (self.key(at), write))
     }
 
     /// An empty overlay with these buffers.
-    pub fn recycled(mut self) -> Overlay {
+    pub fn recycled(mut self) -> Self {
         if self.writes.capacity() > KEPT_WRITES_MAX || self.keys.capacity() > KEPT_KEY_BYTES_MAX {
             return Overlay::default();
         }

@@ -3,6 +3,7 @@
 //! The steps are those of every write (see the top of `owner`), but the third changes the entry itself, while its bucket is closed to readers. A kill in the
 //! middle of that leaves a torn value with its old stamp. So the bucket stays closed until the next owner has redone the record.
 
+use super::collections::replay::is_element;
 use super::{Entry, Owner};
 use crate::index::{Found, Index, Place, PREFETCHED};
 use shm::failpoint::{pass, FailPoint};
@@ -10,6 +11,8 @@ use shm::intents::Intents;
 use shm::layout::*;
 use shm::log::record::{record_bytes, records, Effect, Record, FLAG_MORE};
 use shm::memory::OwnerMap;
+use shm::parts::id_in;
+use shm::tree::head_key;
 use smallvec::SmallVec;
 
 /// A longer value gets an entry of its own, for readers wait while this one is written.
@@ -140,9 +143,12 @@ impl Owner {
     }
 }
 
-/// Whether a value in this bucket may be half written over. Then there is a record to redo that is newer, which opens the bucket.
+/// Whether a value in this bucket may be half written over. Then the bucket stays closed until the records are redone.
 pub(super) fn may_be_torn(map: &OwnerMap, index: &Index, bucket: u64, redo: &[u8]) -> bool {
     records(redo).flatten().any(|(record, _)| {
+        if is_element(&record) && index.state.bucket_of(index.hash(&head_key(id_in(record.key)))) == bucket {
+            return true;
+        }
         let found = index.find(map, index.hash(record.key), record.key);
         matches!(record.effect, Effect::Set | Effect::Patch)
             && found.is_some_and(|found| found.place.bucket == bucket && map.stamp(found.offset) < record.stamp)

@@ -148,9 +148,10 @@ impl Owner {
         tell(self);
         if end.is_some() {
             self.note_sweep(group.sweep.as_deref());
-            self.link_drafts(&group);
-            self.link_all(group.listed());
+            self.link_group(&group);
             self.applied();
+        } else {
+            self.end_drafts(false);
         }
         self.close_group(group);
         self.set_intents(Intents::default());

@@ -71,9 +71,7 @@ impl Owner {
     pub fn put(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64) -> Result<u64, Refused> {
         // Other kinds are not written over, or have been looked up.
         if kind != Kind::String || self.in_group() {
-            if !is_part_key(key) {
-                self.expire_if_due(key);
-            }
+            self.expire_if_due(key);
             return self.put_anew(key, kind, value, deadline, true);
         }
         let old = self.lookup(key);
@@ -157,7 +155,7 @@ impl Owner {
         }
         self.note_database(key);
         let meta = Meta::new(kind, key.len(), value.len(), deadline != 0).with_node(origin.node);
-        // The orders of collections store plain positions.
+        // The slots of trees store plain positions.
         let meta = if self.map.fits_short(origin) && !is_part_key(key) { meta.shortened() } else { meta };
         let offset = self.allocate(meta.entry_bytes(), replaces.map(|deletion| Replaced { key, deletion }))?.holding(meta);
         self.fill_entry(offset, meta, key, value, deadline);
@@ -167,7 +165,7 @@ impl Owner {
     /// Write all of an entry but its stamp.
     #[inline]
     pub(super) fn fill_entry(&mut self, offset: Offset, meta: Meta, key: &[u8], value: &[u8], deadline: u64) {
-        self.map.write_header(offset, self.fence_long_names(meta, value), deadline);
+        self.map.write_header(offset, self.fence_entry(meta, value), deadline);
         self.map.write(offset.at() + meta.key_at(), key);
         self.map.write(offset.at() + meta.value_at(), value);
         pass(FailPoint::EntryWritten);
@@ -305,7 +303,7 @@ impl Owner {
         if meta.has_deadline() {
             self.deadlines.note(place.bucket, self.map.stored_deadline(offset));
         }
-        self.collection_linked(place.bucket, old.map(|old| (old.offset, old.meta)), offset, meta);
+        self.collection_linked(old.map(|old| (old.offset, old.meta)), offset, meta);
         match old {
             Some(old) => {
                 self.forget_lock(old.offset);
@@ -443,7 +441,6 @@ impl Owner {
         pass(FailPoint::LogPublished);
         self.counters.expiry_records += u64::from(effect == Effect::Expired);
         match effect {
-            Effect::Expired if found.meta.is_part() => self.counters.expired_subkeys += 1,
             // As in Redis, a hash that has lost its last field is no expired key.
             Effect::Expired if self.event() == shm::events::HEXPIRED => {}
             Effect::Expired => self.counters.expired += 1,
@@ -467,7 +464,7 @@ impl Owner {
 
     /// The accounts of an entry that is out of the index, and its memory.
     pub(super) fn forget_entry(&mut self, found: &Found) {
-        self.collection_unlinked(found.place.bucket, found.offset, found.meta);
+        self.collection_unlinked(found.offset, found.meta);
         self.forget_lock(found.offset);
         let home = self.home_at(found.offset);
         self.heap.free(&mut self.map, found.offset, found.meta.entry_bytes());
@@ -566,7 +563,6 @@ impl Owner {
         (self.tally, self.databases) = Default::default();
         self.slots.clear_census();
         self.publish_databases(false);
-        self.map.publish(header::PARTS_MARKED, 1);
         self.collections.clear();
         self.walk = None;
         self.deadlines = Deadlines::new(self.map.load(header::CREATED_MS), self.index.state.buckets(), true);

@@ -494,9 +494,6 @@ pub fn request_id(header: &Header) -> u64 {
 #[inline(always)]
 fn job_flags(header: &Header, reply_room: Option<ReplyRoom>) -> u32 {
     let flag = |bit: u8, flag: u32| if header[1] & bit != 0 { flag } else { 0 };
-    if header[1] == header::READ_ONLY | header::BRIEF && request_id(header) & header::UNORDERED != 0 {
-        return FLAG_READ_ONLY | FLAG_BRIEF;
-    }
     let brief = reply_room.map_or(0, |_| FLAG_BRIEF);
     brief | flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS)
 }

@@ -1,16 +1,18 @@
 //! Memory by pattern, counted by a reader in stretches of the hash space (docs/reference/metrics.md). It marks no key as used.
 //!
-//! A part of a large collection counts where the walk meets it, so a sample need not contain the collection's root.
-//! Parts carry only an id; the owner tells the key.
+//! A large collection's elements count where the walk meets its head, so a sample need not contain the collection's root.
+//! Heads carry only an id; the owner tells the key. The largest collections are not sampled, because one of them can outweigh
+//! all other keys. Each stretch counts an equal share of them instead.
 
 mod shapes;
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};
-use crate::layout::classes::{entry_footprint, COLLECTION_BYTES, ITEM_BYTES};
+use crate::layout::classes::{entry_footprint, COLLECTION_BYTES};
 use crate::layout::roots::{root_id, FORM_COMPACT, ROOT_BYTES};
-use crate::layout::{Meta, WORD};
+use crate::layout::{header, Meta, WORD};
 use crate::parts::CollectionId;
+use crate::tree::{collection_of_head, Torn};
 use crate::{clock, databases, glob, parts};
 use shapes::Shapes;
 use std::collections::{BTreeSet, HashMap};
@@ -25,6 +27,9 @@ const SLICE_BUCKETS: usize = 16_384;
 const SLICE_COLLECTIONS: usize = 16_384;
 /// Memory for the keys of large collections. Beyond it the smaller collections are forgotten and asked for again.
 const KNOWN_BYTES_MAX: usize = 32 << 20;
+/// A collection is counted exactly if it has this part of its shard's memory, and the sample's part of it is not tiny.
+const EXACT_DIVISOR: u64 = 4096;
+const SHARE_BYTES_MIN: u64 = 256;
 
 /// Sums of one group of keys.
 pub struct Tally {
@@ -88,6 +93,8 @@ struct Seen {
     mark: u8,
     /// The beginning of a collection's value.
     head: [u8; ROOT_BYTES],
+    /// If the entry is a head, the memory of its trees.
+    tree_bytes: Option<u64>,
 }
 
 /// The entries of one bucket.
@@ -122,6 +129,7 @@ impl Visitor for Bucket {
             deadline: sight.deadline,
             mark: sight.mark(),
             head,
+            tree_bytes: sight.head().map(|head| head.bytes),
         });
     }
 
@@ -136,7 +144,7 @@ impl Visitor for Bucket {
 
 /// As MEMORY USAGE counts an entry.
 fn footprint(meta: Meta) -> u64 {
-    entry_footprint(meta.entry_bytes()) + WORD + if meta.is_part() { ITEM_BYTES } else { 0 }
+    entry_footprint(meta.entry_bytes()) + WORD
 }
 
 #[derive(Default)]
@@ -193,6 +201,8 @@ pub struct Survey {
     known_bytes: usize,
     /// Bytes of the parts that are not counted yet, by collection.
     pending: HashMap<CollectionId, u64>,
+    /// What all stretches together count for the shard's largest collections.
+    shares: HashMap<CollectionId, u64>,
 }
 
 impl Survey {
@@ -215,8 +225,29 @@ impl Survey {
         Times { deadline, used }
     }
 
+    /// Find the largest collections of a shard, of which the stretches will cover one in `step` entries.
+    pub fn begin_shard(&mut self, shard: &ShardReader, step: u64) {
+        self.shares.clear();
+        if step <= 1 || shard.header(header::PARTS) == 0 {
+            return;
+        }
+        let share_min = (shard.header(header::USED_BYTES) / EXACT_DIVISOR / step).max(SHARE_BYTES_MIN);
+        // After an error, the remaining collections are sampled like all others.
+        let _ = shard.each_head(|pages, glimpse, head| {
+            if head.bytes / step >= share_min {
+                let key = glimpse.key(pages.lookup);
+                pages.reading.confirm().map_err(|()| Torn)?;
+                self.shares.insert(collection_of_head(&key), head.bytes / step);
+            }
+            Ok(())
+        });
+    }
+
     pub fn begin_stretch(&mut self, stretch: usize, ticks_ms: Vec<u64>) {
         (self.groups.stretch, self.ticks_ms) = (stretch % STRETCHES, ticks_ms);
+        let up_to = |bytes: u64, stretches: usize| bytes * stretches as u64 / STRETCHES as u64;
+        let share = |bytes| up_to(bytes, stretch + 1) - up_to(bytes, stretch);
+        self.pending.extend(self.shares.iter().map(|(&id, &bytes)| (id, share(bytes))));
     }
 
     /// Count a slice of the entries whose hashes, with reversed bits, lie in `first..=last`. Returns where to go on.
@@ -251,6 +282,9 @@ impl Survey {
         let bytes = footprint(seen.meta) + root_id(&seen.head).map_or(0, |_| COLLECTION_BYTES);
         if seen.meta.is_tombstone() {
             self.groups.dead_bytes += bytes;
+        } else if let Some(tree_bytes) = seen.tree_bytes {
+            let id = collection_of_head(key);
+            *self.pending.entry(id).or_default() += bytes + if self.shares.contains_key(&id) { 0 } else { tree_bytes };
         } else if parts::is_part_key(key) {
             *self.pending.entry(parts::id_in(key)).or_default() += bytes;
         } else if self

@@ -1,6 +1,6 @@
 //! Deadlines of a hash's fields: the HEXPIRE family of Redis 7.4, and HGETDEL, HGETEX, HSETEX of Redis 8.
 //!
-//! A field with a deadline is a part whose own entry has it, so a hash that gets one becomes large; the field expires as keys do.
+//! Only the trees of large hashes store such deadlines, so a hash that gets one becomes large.
 
 use super::{delete_fields, pairs_of, set_fields, Lasting};
 use crate::commands::write::invalid_expire;
@@ -126,8 +126,7 @@ fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], deletes: bool, 
                 Opened::Missing => out.nil(),
                 Opened::Compact(entry) => write_value(owner.small(entry).field(field), out),
                 Opened::Large(large) => {
-                    let entry = owner.part(large, field);
-                    write_value(entry.as_ref().map(|entry| owner.element_value(entry)), out);
+                    write_value(owner.part(large, field).map(|item| item.value), out);
                 }
             }
         }
@@ -146,7 +145,7 @@ fn tell(owner: &mut Owner, args: &Args, show: impl Fn(i64) -> i64, out: &mut imp
             Opened::Compact(_) => NO_DEADLINE,
             Opened::Large(large) => match owner.part(large, field) {
                 None => NO_FIELD,
-                Some(entry) => match owner.deadline(&entry) {
+                Some(item) => match item.deadline {
                     0 => NO_DEADLINE,
                     deadline => show(deadline as i64),
                 },
@@ -240,20 +239,20 @@ fn change_parts(
         let mut changed = false;
         let mut codes = Vec::with_capacity(fields.len());
         for field in fields {
-            let Some(entry) = owner.part(large, field) else {
+            let Some(item) = owner.part(large, field) else {
                 codes.push(NO_FIELD);
                 continue;
             };
-            codes.push(match decide(owner.deadline(&entry)) {
+            codes.push(match decide(item.deadline) {
                 Change::Refuse(code) => code,
                 Change::Delete => {
                     owner.set_event(HDEL);
-                    owner.remove_part(large, field);
+                    owner.remove_part(large, field)?;
                     changed = true;
                     DELETED
                 }
                 Change::Deadline(deadline) => {
-                    let value = owner.element_value(&entry).to_vec();
+                    let value = item.value.to_vec();
                     owner.put_part(large, field, &value, deadline)?;
                     changed = true;
                     DONE

@@ -1,12 +1,9 @@
-//! Commands that change a hash. TTLs of fields are in `expiry`, HSCAN in `picks`, the other reads in `reads::hashes`.
+//! Commands that change a hash. TTLs of fields are in `expiry`, and the reads in `reads::hashes`.
 
 mod expiry;
 
-use super::picks;
 use super::write::sum_text;
-use crate::index::PREFETCHED;
 use crate::owner::collections::large::{Element, Large, Opened};
-use crate::owner::collections::order::Item;
 use crate::owner::{Entry, Owner};
 use protocol::number::{float_of, int_arg, parse_int, Decimal};
 use protocol::reply::Sink;
@@ -71,7 +68,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             set_fields(owner, key, &[(args[2], text.as_bytes())], Lasting::Kept)?;
             out.bytes(text.as_bytes());
         }
-        Command::Hscan => picks::scan(owner, Kind::Hash, args, out)?,
         _ => expiry::run(owner, command, args, out)?,
     }
     Ok(())
@@ -81,22 +77,12 @@ pub(super) fn pairs_of<'a>(args: &[&'a [u8]]) -> SmallVec<[Pair<'a>; 4]> {
     args.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-/// The parts of a large hash or set that have not expired. `Owner::order` must have come before.
-pub(crate) fn live_items(owner: &Owner, large: &Large) -> Vec<Item> {
-    let items = owner.known_order(large).iter();
-    if large.kind == Kind::Hash {
-        items.filter(|&item| owner.item_lives(item)).collect()
-    } else {
-        items.collect()
-    }
-}
-
 /// A field's value.
 fn field_of(owner: &mut Owner, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Fail> {
     Ok(match owner.open(key, Kind::Hash)? {
         Opened::Missing => None,
         Opened::Compact(entry) => owner.small(&entry).field(name).map(<[u8]>::to_vec),
-        Opened::Large(large) => owner.part(&large, name).map(|entry| owner.element_value(&entry).to_vec()),
+        Opened::Large(large) => owner.part(&large, name).map(|item| item.value.to_vec()),
     })
 }
 
@@ -191,24 +177,15 @@ fn rebuild(owner: &Owner, entry: &Entry, pairs: &[Pair]) -> Option<(Vec<u8>, usi
 
 fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Pair], lasting: Lasting) -> Result<usize, Fail> {
     owner.expect_parts(large, pairs.iter().map(|(field, value)| (*field, value.len())))?;
-    let is_in_transaction = owner.in_group();
     owner.several(key, pairs.len(), |owner| {
         let mut new = 0;
-        for some in pairs.chunks(PREFETCHED) {
-            owner.prefetch_parts(large, some.iter().map(|(field, _)| *field));
-            for (field, value) in some {
-                let old = owner.part(large, field);
-                new += old.is_none() as usize;
-                let deadline = match lasting {
-                    Lasting::Forever => 0,
-                    Lasting::Kept => old.map_or(0, |entry| owner.deadline(&entry)),
-                    Lasting::Until(deadline) => deadline,
-                };
-                match is_in_transaction {
-                    true => owner.put_part(large, field, value, deadline)?,
-                    false => owner.put_part_over(old.as_ref(), large, field, value, deadline)?,
-                }
-            }
+        for (field, value) in pairs {
+            let deadline = match lasting {
+                Lasting::Forever => 0,
+                Lasting::Kept => owner.part(large, field).map_or(0, |old| old.deadline),
+                Lasting::Until(deadline) => deadline,
+            };
+            new += usize::from(!owner.put_part(large, field, value, deadline)?);
         }
         owner.put_root(key, large)?;
         Ok(new)
@@ -245,7 +222,7 @@ pub(super) fn remove_parts<N: AsRef<[u8]>>(owner: &mut Owner, key: &[u8], large:
     // The last part goes together with its key.
     let writes = names.len() + usize::from(owner.length(large) == 1);
     owner.several(key, writes, |owner| {
-        let gone = names.iter().filter(|name| owner.remove_part(large, name.as_ref())).count();
+        let gone = names.iter().map(|name| owner.remove_part(large, name.as_ref()).map(usize::from)).sum::<Result<_, _>>()?;
         if owner.length(large) == 0 {
             owner.remove(key);
         } else if gone > 0 {

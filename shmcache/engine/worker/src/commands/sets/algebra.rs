@@ -2,7 +2,6 @@
 
 use crate::commands::zsets::algebra::Operation;
 use crate::owner::collections::large::{Element, Opened};
-use crate::owner::collections::sort_of;
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;
@@ -93,11 +92,7 @@ fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Opened>, Fail> {
     }
     let mut sets = Vec::with_capacity(keys.len());
     for key in keys {
-        let set = owner.open(key, Kind::Set)?;
-        if let Opened::Large(large) = &set {
-            owner.order(large);
-        }
-        sets.push(set);
+        sets.push(owner.open(key, Kind::Set)?);
     }
     Ok(sets)
 }
@@ -106,7 +101,7 @@ fn size(owner: &Owner, set: &Opened) -> usize {
     match set {
         Opened::Missing => 0,
         Opened::Compact(entry) => owner.small(entry).count,
-        Opened::Large(large) => owner.known_order(large).len(),
+        Opened::Large(large) => owner.length(large),
     }
 }
 
@@ -117,10 +112,10 @@ fn test_of<'a>(owner: &'a Owner, set: &'a Opened, lookups: usize) -> Test<'a> {
     match set {
         Opened::Missing => Box::new(|_| false),
         Opened::Compact(entry) => Box::new(membership(owner.small(entry).strings(), lookups)),
-        Opened::Large(large) => Box::new(move |member| {
-            let sort = sort_of(Kind::SetPart as u8, member, &[]);
-            owner.find_in_order(large, sort, member).1
-        }),
+        Opened::Large(large) => {
+            let items = owner.items(large);
+            Box::new(move |member| items.find(shm::tree::Format::Members.key(member, &[])).is_some())
+        }
     }
 }
 
@@ -133,10 +128,7 @@ fn members<'a>(owner: &'a Owner, set: &'a Opened) -> Box<dyn Iterator<Item = &'a
     match set {
         Opened::Missing => Box::new(std::iter::empty()),
         Opened::Compact(entry) => Box::new(owner.small(entry).strings()),
-        Opened::Large(large) => {
-            let items = owner.each_item(large);
-            Box::new(items.map(|item| owner.item_name(item)))
-        }
+        Opened::Large(large) => Box::new(owner.items(large).all().map(|item| item.name)),
     }
 }
 

@@ -1,10 +1,8 @@
-//! Commands that change one set. Commands on several are in `algebra`, SSCAN in `picks`, the other reads in `reads::sets`.
+//! Commands that change one set. Commands on several are in `algebra`, and the reads in `reads::sets`.
 
 pub(crate) mod algebra;
 
 use super::hashes::remove_parts;
-use super::picks::{self, different_items};
-use crate::index::PREFETCHED;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 use protocol::number::parse_int;
@@ -46,7 +44,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             members.iter().for_each(|member| out.bytes(member));
         }
         Command::Spop => return Err(Fail::syntax()),
-        Command::Sscan => picks::scan(owner, Kind::Set, args, out)?,
         _ => algebra::run(owner, command, args, out)?,
     }
     Ok(())
@@ -121,13 +118,10 @@ fn add_parts(owner: &mut Owner, key: &[u8], large: &Large, members: &[&[u8]]) ->
     owner.expect_parts(large, members.iter().map(|member| (*member, 0)))?;
     owner.several(key, members.len(), |owner| {
         let mut new = 0;
-        for some in members.chunks(PREFETCHED) {
-            owner.prefetch_parts(large, some.iter().copied());
-            for member in some {
-                if owner.part(large, member).is_none() {
-                    owner.put_part(large, member, &[], 0)?;
-                    new += 1;
-                }
+        for member in members {
+            if owner.part(large, member).is_none() {
+                owner.put_part(large, member, &[], 0)?;
+                new += 1;
             }
         }
         if new > 0 {
@@ -214,9 +208,9 @@ fn pop(owner: &mut Owner, key: &[u8], count: usize) -> Result<Vec<Vec<u8>>, Fail
             Ok(members)
         }
         Opened::Large(large) => {
-            let items = different_items(owner.order(&large), count, &mut dice);
-            let mut room = owner.reply_room();
-            let members: Vec<Vec<u8>> = items.into_iter().map(|item| room.copy_popped(owner.item_name(item))).collect::<Result<_, _>>()?;
+            let (items, mut room) = (owner.items(&large), owner.reply_room());
+            let chosen = different(count, items.count(), &mut dice).into_iter().filter_map(|rank| items.seek(rank));
+            let members: Vec<Vec<u8>> = chosen.map(|(item, _)| room.copy_popped(item.name)).collect::<Result<_, _>>()?;
             if members.len() == owner.length(&large) {
                 // Its parts are freed in slices, between commands.
                 owner.remove(key);

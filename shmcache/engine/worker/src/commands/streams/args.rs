@@ -3,82 +3,8 @@
 use crate::owner::collections::stream::StreamId;
 use protocol::number::int_arg;
 use protocol::{Args, Fail};
+pub use reads::streams::{count_arg, end_arg, id_arg, ids_arg, new_id_arg, parse_id, start_arg};
 use smallvec::SmallVec;
-
-fn invalid_id() -> Fail {
-    Fail::err("Invalid stream ID specified as stream command argument")
-}
-
-fn number(text: &[u8]) -> Option<u64> {
-    // `parse` would take a sign.
-    let text = std::str::from_utf8(text)
-        .ok()
-        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
-    text.parse().ok()
-}
-
-/// Milliseconds, and the sequence number if there is one.
-fn halves(text: &[u8]) -> Option<(u64, Option<&[u8]>)> {
-    match text.iter().position(|&byte| byte == b'-') {
-        Some(at) => Some((number(&text[..at])?, Some(&text[at + 1..]))),
-        None => Some((number(text)?, None)),
-    }
-}
-
-/// An id as it stands; `seq` is the sequence number of one that has none.
-pub fn id_arg(text: &[u8], seq: u64) -> Result<StreamId, Fail> {
-    parse_id(text, seq).ok_or_else(invalid_id)
-}
-
-pub fn parse_id(text: &[u8], seq: u64) -> Option<StreamId> {
-    let (ms, rest) = halves(text)?;
-    let seq = rest.map_or(Some(seq), number)?;
-    Some(StreamId { ms, seq })
-}
-
-/// The id of a new entry: `ms-*` leaves the sequence number to the stream.
-pub fn new_id_arg(text: &[u8]) -> Result<(u64, Option<u64>), Fail> {
-    match halves(text).ok_or_else(invalid_id)? {
-        (ms, Some(b"*")) => Ok((ms, None)),
-        (ms, Some(seq)) => Ok((ms, Some(number(seq).ok_or_else(invalid_id)?))),
-        (ms, None) => Ok((ms, Some(0))),
-    }
-}
-
-/// An end of a range, and whether it is itself outside.
-fn bound(text: &[u8], seq: u64) -> Result<(StreamId, bool), Fail> {
-    match text {
-        b"-" => Ok((StreamId::default(), false)),
-        b"+" => Ok((StreamId::MAX, false)),
-        [b'(', rest @ ..] => Ok((id_arg(rest, seq)?, true)),
-        _ => Ok((id_arg(text, seq)?, false)),
-    }
-}
-
-/// The first id of a range: `-`, an id, or `(` and the one before it.
-pub fn start_arg(text: &[u8]) -> Result<StreamId, Fail> {
-    match bound(text, 0)? {
-        (id, true) => id.next().ok_or_else(|| Fail::err("invalid start ID for the interval")),
-        (id, false) => Ok(id),
-    }
-}
-
-/// The last one.
-pub fn end_arg(text: &[u8]) -> Result<StreamId, Fail> {
-    match bound(text, u64::MAX)? {
-        (id, true) => id.previous().ok_or_else(|| Fail::err("invalid end ID for the interval")),
-        (id, false) => Ok(id),
-    }
-}
-
-pub fn ids_arg(texts: &[&[u8]]) -> Result<Vec<StreamId>, Fail> {
-    texts.iter().map(|text| id_arg(text, 0)).collect()
-}
-
-/// A number of entries; what is below nothing is nothing.
-pub fn count_arg(text: &[u8]) -> Result<usize, Fail> {
-    Ok(usize::try_from(int_arg(text)?).unwrap_or(0))
-}
 
 #[derive(Clone, Copy)]
 pub enum Keep {
@@ -202,35 +128,4 @@ impl Changes {
 
 fn not_negative(text: &[u8], name: &str) -> Result<usize, Fail> {
     usize::try_from(int_arg(text)?).map_err(|_| Fail::err(format!("The {name} argument must be >= 0.")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_are_two_numbers() {
-        let id = |ms, seq| StreamId { ms, seq };
-        assert_eq!(parse_id(b"5", 7), Some(id(5, 7)));
-        assert_eq!(parse_id(b"05-18446744073709551615", 0), Some(id(5, u64::MAX)));
-        for wrong in [
-            &b""[..],
-            b"-",
-            b"+",
-            b"-1",
-            b"+1",
-            b"1-",
-            b"-5",
-            b"1-2-3",
-            b"18446744073709551616",
-            b" 1",
-            b"1-*",
-        ] {
-            assert!(parse_id(wrong, 0).is_none(), "{wrong:?}");
-        }
-        assert!(matches!(new_id_arg(b"5-*"), Ok((5, None))));
-        assert!(matches!(start_arg(b"(5"), Ok(at) if at == id(5, 1)));
-        assert!(matches!(end_arg(b"(5"), Ok(at) if at == id(5, u64::MAX - 1)));
-        assert!(start_arg(b"(+").is_err() && end_arg(b"(0-0").is_err());
-    }
 }

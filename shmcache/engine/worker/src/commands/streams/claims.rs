@@ -135,7 +135,7 @@ fn meet_claimer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name
 fn take(owner: &mut Owner, large: &Large, group: &[u8], consumer: &[u8], id: StreamId, terms: &Terms) -> Result<bool, Fail> {
     let known = owner.pending(large, group, id);
     if owner.stream_entry(large, id).is_none() {
-        owner.remove_pending(large, group, id);
+        owner.remove_pending(large, group, id)?;
         return Ok(false);
     }
     let now = owner.now_ms;
@@ -159,7 +159,7 @@ fn write_claimed(owner: &Owner, large: &Large, ids: &[StreamId], only_ids: bool,
     out.array(ids.len());
     for &id in ids {
         match owner.stream_entry(large, id) {
-            Some(value) if !only_ids => write_entry(id, value, out),
+            Some(value) if !only_ids => write_entry(id, &value, out),
             _ => write_id(id, out),
         }
     }

@@ -7,7 +7,7 @@ use crate::owner::collections::stream::StreamId;
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;
-use protocol::{Args, Fail};
+use protocol::{Args, Fail, Refused};
 use shm::events;
 
 /// The replies of XDELEX and XACKDEL for one id.
@@ -42,9 +42,11 @@ impl Groups {
     }
 
     /// Delete an entry, and its references if the policy is DELREF. False if there was no entry.
-    fn remove(&self, owner: &mut Owner, large: &Large, id: StreamId) -> bool {
+    fn remove(&self, owner: &mut Owner, large: &Large, id: StreamId) -> Result<bool, Refused> {
         if self.policy == References::Delete {
-            self.names.iter().for_each(|name| _ = owner.remove_pending(large, name, id));
+            self.names
+                .iter()
+                .try_for_each(|name| owner.remove_pending(large, name, id).map(drop))?;
         }
         owner.remove_entry(large, id)
     }
@@ -96,20 +98,31 @@ pub fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<us
         return Ok(0);
     }
     let groups = Groups::of(owner, large, by.references);
-    let ids: Vec<StreamId> = (owner.known_order(large).range(0..candidates))
-        .map(|item| owner.entry_id(item))
-        .take_while(|&id| id <= groups.read_to)
-        .filter(|&id| !groups.protect(owner, large, id))
-        .take(most)
-        .collect();
-    if ids.is_empty() {
-        return Ok(0);
+    let mut ids = Vec::new();
+    if !groups.names.is_empty() {
+        owner.each_entry(large, 0..candidates, |id, _| {
+            ids.extend((!groups.protect(owner, large, id)).then_some(id));
+            id <= groups.read_to && ids.len() < most
+        });
+        if ids.is_empty() {
+            return Ok(0);
+        }
     }
     // An XADD that trims has both events.
     owner.next_command();
     owner.set_event(events::event("xtrim"));
+    if ids.is_empty() {
+        let ranks = 0..most.min(candidates);
+        if owner.remove_range(key, large, ranks.clone()) {
+            return Ok(ranks.len());
+        }
+        owner.each_entry(large, ranks, |id, _| {
+            ids.push(id);
+            true
+        });
+    }
     owner.several(key, ids.len() * groups.writes_per_entry() + 1, |owner| {
-        ids.iter().for_each(|&id| _ = groups.remove(owner, large, id));
+        ids.iter().try_for_each(|&id| groups.remove(owner, large, id).map(drop))?;
         owner.put_root(key, large)
     })?;
     Ok(ids.len())
@@ -129,16 +142,18 @@ fn remove(
     owner.several(key, writes, |owner| {
         let (mut replies, mut highest) = (Vec::with_capacity(ids.len()), None);
         for &id in ids {
-            replies.push(if group.is_some_and(|group| !owner.remove_pending(large, group, id)) {
-                MISSING
-            } else if groups.protect(owner, large, id) {
-                REFERENCED
-            } else if groups.remove(owner, large, id) {
-                highest = highest.max(Some(id));
-                DELETED
-            } else {
-                group.map_or(MISSING, |_| DELETED)
-            });
+            replies.push(
+                if group.map(|group| owner.remove_pending(large, group, id)).transpose()? == Some(false) {
+                    MISSING
+                } else if groups.protect(owner, large, id) {
+                    REFERENCED
+                } else if groups.remove(owner, large, id)? {
+                    highest = highest.max(Some(id));
+                    DELETED
+                } else {
+                    group.map_or(MISSING, |_| DELETED)
+                },
+            );
         }
         if let Some(highest) = highest {
             let mut state = owner.stream_state(large);

@@ -108,7 +108,7 @@ pub(super) fn count_that_fit(entry_bytes: impl Iterator<Item = usize>, room: &mu
 
 /// What an entry takes in a reply.
 pub(super) fn entry_bytes(owner: &Owner, large: &Large, id: StreamId) -> usize {
-    bytes_in_reply(owner.stream_entry(large, id).unwrap_or_default())
+    bytes_in_reply(&owner.stream_entry(large, id).unwrap_or_default())
 }
 
 fn bytes_in_reply(value: &[u8]) -> usize {
@@ -158,7 +158,7 @@ fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
                 let pending = owner.pending_ranks(&large, name, StreamId::default(), StreamId::MAX).len();
                 let count = pending + owner.consumer_count(&large, name) + 1;
                 change(owner, key, &large, "xgroup-destroy", count, |owner| {
-                    owner.remove_group(&large, name);
+                    owner.remove_group(&large, name)?;
                     Ok(())
                 })
             }
@@ -262,9 +262,9 @@ fn delete_consumer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], n
     let ids = owner.pending_ids(large, group).get(name).cloned().unwrap_or_default();
     change(owner, key, large, "xgroup-delconsumer", ids.len() + 1, |owner| {
         for &id in &ids {
-            owner.remove_pending(large, group, id);
+            owner.remove_pending(large, group, id)?;
         }
-        owner.remove_consumer(large, group, name);
+        owner.remove_consumer(large, group, name)?;
         Ok(())
     })?;
     Ok(ids.len())
@@ -330,7 +330,7 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
             out.array(if figures.is_some() { 4 } else { 2 });
             write_id(id, out);
             match owner.stream_entry(&large, id) {
-                Some(value) => write_fields(value, out),
+                Some(value) => write_fields(&value, out),
                 // It was deleted after it had been delivered.
                 None => out.nil(),
             }
@@ -382,9 +382,14 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: us
     let group = owner.group(large, name).expect("it was seen");
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
-    let items = || owner.known_order(large).range(ranks.clone()).take(most);
-    let count = count_that_fit(items().map(|item| bytes_in_reply(owner.item_value(item))), room)?;
-    let mut ids: Vec<StreamId> = items().take(count).map(|item| owner.entry_id(item)).collect();
+    let (mut ids, mut sizes, mut left) = (Vec::new(), Vec::new(), room.0);
+    owner.each_entry(large, ranks, |id, value| {
+        ids.push(id);
+        sizes.push(bytes_in_reply(value));
+        left = left.saturating_sub(sizes[sizes.len() - 1]);
+        ids.len() < most && left > 0
+    });
+    ids.truncate(count_that_fit(sizes.into_iter().take(most), room)?);
     if ids.is_empty() {
         return Ok(None);
     }
@@ -460,7 +465,7 @@ fn acknowledge(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
     };
     let ids = ids_arg(&args[3..])?;
     let gone = owner.several(args[1], ids.len(), |owner| {
-        Ok::<_, Fail>(ids.iter().filter(|&&id| owner.remove_pending(&large, name, id)).count())
+        ids.iter().map(|&id| Ok(usize::from(owner.remove_pending(&large, name, id)?))).sum::<Result<usize, Fail>>()
     })?;
     out.int(gone as i64);
     Ok(())

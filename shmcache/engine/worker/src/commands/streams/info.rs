@@ -126,8 +126,8 @@ fn write_stream(owner: &mut Owner, args: &Args, large: &Large, out: &mut impl Si
         field("groups", out).int(groups.len() as i64);
         for (name, rank) in [("first-entry", 0), ("last-entry", count.saturating_sub(1))] {
             let out = field(name, out);
-            match owner.known_order(large).range(rank..rank + 1).next().filter(|_| count > 0) {
-                Some(item) => super::write_entry(owner.entry_id(item), owner.item_value(item), out),
+            match owner.entry_at(large, rank) {
+                Some(id) => super::write_entry(id, &owner.stream_entry(large, id).unwrap_or_default(), out),
                 None => out.nil(),
             }
         }

@@ -10,26 +10,19 @@ mod progress;
 use crate::owner::collections::large::{Large, Opened};
 use crate::owner::collections::stream::{entry_value, StreamId};
 use crate::owner::Owner;
-use args::{count_arg, end_arg, id_arg, new_id_arg, start_arg, Changes};
+use args::{count_arg, id_arg, new_id_arg, Changes};
 pub(super) use deletion::adds_before_trimming;
 use deletion::{delete, delete_by_policy, trim};
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
-use shm::compact::Compact;
+pub(super) use reads::streams::{write_entry, write_fields, write_id};
 use shm::layout::{Kind, MAX_NODE};
-use smallvec::SmallVec;
 use std::ops::Range;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
         Command::Xadd => add(owner, args, out),
-        Command::Xlen => {
-            let length = stream(owner, args[1])?.map_or(0, |large| owner.entry_count(&large));
-            out.int(length as i64);
-            Ok(())
-        }
-        Command::Xrange | Command::Xrevrange => range(owner, args, command == Command::Xrevrange, out),
         Command::Xdel => delete(owner, args, out),
         Command::Xdelex => delete_by_policy(owner, args, None, out),
         Command::Xackdel => delete_by_policy(owner, args, Some(args[2]), out),
@@ -59,36 +52,12 @@ pub(super) fn stream(owner: &mut Owner, key: &[u8]) -> Result<Option<Large>, Fai
     })
 }
 
-pub(super) fn write_id(id: StreamId, out: &mut impl Sink) {
-    let mut text = SmallVec::<[u8; 64]>::from_slice(itoa::Buffer::new().format(id.ms).as_bytes());
-    text.push(b'-');
-    text.extend_from_slice(itoa::Buffer::new().format(id.seq).as_bytes());
-    out.bytes(&text);
-}
-
-/// `[id, [field, value, ...]]`
-pub(super) fn write_entry(id: StreamId, value: &[u8], out: &mut impl Sink) {
-    out.array(2);
-    write_id(id, out);
-    write_fields(value, out);
-}
-
-pub(super) fn write_fields(value: &[u8], out: &mut impl Sink) {
-    let Some(fields) = Compact::parse(value) else {
-        return out.array(0);
-    };
-    out.array(2 * fields.pairs().count());
-    for (field, value) in fields.pairs() {
-        out.bytes(field);
-        out.bytes(value);
-    }
-}
-
 pub(super) fn write_entries(owner: &Owner, large: &Large, ranks: Range<usize>, out: &mut impl Sink) {
     out.array(ranks.len());
-    for item in owner.known_order(large).range(ranks) {
-        write_entry(owner.entry_id(item), owner.item_value(item), out);
-    }
+    owner.each_entry(large, ranks, |id, value| {
+        write_entry(id, value, out);
+        true
+    });
 }
 
 // ---------------------------------------------------------------- adding, trimming
@@ -259,39 +228,6 @@ fn set_id(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
 }
 
 // ---------------------------------------------------------------- reading
-
-fn range(owner: &mut Owner, args: &Args, backward: bool, out: &mut impl Sink) -> Result<(), Fail> {
-    let (first, last) = if backward { (args[3], args[2]) } else { (args[2], args[3]) };
-    let (first, last) = (start_arg(first)?, end_arg(last)?);
-    let mut most = None;
-    let mut options = args[4..].iter();
-    while let Some(word) = options.next() {
-        match options.next() {
-            Some(count) if word.eq_ignore_ascii_case(b"count") => most = Some(count_arg(count)?),
-            _ => return Err(Fail::syntax()),
-        }
-    }
-    let Some(large) = stream(owner, args[1])? else {
-        out.array(0);
-        return Ok(());
-    };
-    if most == Some(0) {
-        out.nil();
-        return Ok(());
-    }
-    let ranks = owner.entry_ranks(&large, first, last);
-    let count = ranks.len().min(most.unwrap_or(usize::MAX));
-    if !backward {
-        write_entries(owner, &large, ranks.start..ranks.start + count, out);
-        return Ok(());
-    }
-    out.array(count);
-    let order = owner.known_order(&large);
-    for item in order.backward(order.at_rank(ranks.end)).take(count) {
-        write_entry(owner.entry_id(item), owner.item_value(item), out);
-    }
-    Ok(())
-}
 
 /// Keys, ids, and options of XREAD and XREADGROUP.
 pub struct Reads<'a> {

@@ -1,7 +1,6 @@
 //! Union, intersection and difference of sorted sets, and of plain sets, whose members count as having score 1.
 
 use super::changes::{element_of, sort};
-use crate::commands::view::scored;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 use protocol::number::int_arg;
@@ -200,10 +199,7 @@ fn open_all(owner: &mut Owner, keys: &[&[u8]]) -> Result<Vec<Source<'static>>, F
         sources.push(match owner.open(key, kind)? {
             Opened::Missing => Source::Missing,
             Opened::Compact(entry) => Source::Compact(kind, entry),
-            Opened::Large(large) => {
-                owner.order(&large);
-                Source::Large(large)
-            }
+            Opened::Large(large) => Source::Large(large),
         });
     }
     Ok(sources)
@@ -215,7 +211,7 @@ impl<'a> Source<'a> {
             Source::Missing => 0,
             Source::Fetched(size, _) => *size,
             Source::Compact(_, entry) => owner.small(entry).count,
-            Source::Large(large) => owner.known_order(large).len(),
+            Source::Large(large) => owner.length(large),
         }
     }
 
@@ -226,10 +222,10 @@ impl<'a> Source<'a> {
             Source::Compact(Kind::Set, entry) => Box::new(owner.small(&entry).strings().map(|member| (1.0, member))),
             Source::Compact(_, entry) => Box::new(owner.small(&entry).scored()),
             Source::Large(large) => {
-                let items = owner.known_order(&large).iter();
+                let items = owner.items(&large).all();
                 Box::new(items.map(move |item| match large.kind {
-                    Kind::Set => (1.0, owner.item_name(item)),
-                    _ => scored(owner, item),
+                    Kind::Set => (1.0, item.name),
+                    _ => (score_of(item.value), item.name),
                 }))
             }
         }
@@ -254,7 +250,7 @@ impl Scores<'_> {
         match self {
             Scores::Known(scores) => scores.get(member).copied(),
             Scores::Parts(large) => {
-                let value = owner.part_value(large, member)?;
+                let value = owner.stored_part(large, member)?.value;
                 Some(if large.kind == Kind::Set { 1.0 } else { score_of(value) })
             }
         }

@@ -1,7 +1,6 @@
 //! What changes a sorted set. Small ones are written anew, large ones an element at a time.
 
 use crate::commands::hashes::remove_parts;
-use crate::index::PREFETCHED;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::collections::score_sort;
 use crate::owner::Owner;
@@ -130,14 +129,11 @@ fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Scored], rul
     owner.expect_parts(large, pairs.iter().map(|(_, member)| (*member, 8)))?;
     owner.several(key, pairs.len(), |owner| {
         let mut outcome = Outcome::default();
-        for some in pairs.chunks(PREFETCHED) {
-            owner.prefetch_parts(large, some.iter().map(|&(_, member)| member));
-            for &(given, member) in some {
-                let old = owner.part(large, member).map(|entry| score_of(owner.element_value(&entry)));
-                let new = rules.decide(old, given)?;
-                if let Some(new) = outcome.count(old, new) {
-                    owner.put_part(large, member, &new.to_le_bytes(), 0)?;
-                }
+        for &(given, member) in pairs {
+            let old = owner.part(large, member).map(|item| score_of(item.value));
+            let new = rules.decide(old, given)?;
+            if let Some(new) = outcome.count(old, new) {
+                owner.put_part(large, member, &new.to_le_bytes(), 0)?;
             }
         }
         if outcome.added + outcome.updated > 0 {

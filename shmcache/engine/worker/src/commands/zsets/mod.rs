@@ -1,11 +1,10 @@
-//! Commands that change a sorted set, and ZSCAN. The other reads are in `reads::zsets`.
+//! Commands that change a sorted set. The reads are in `reads::zsets`.
 
 pub(crate) mod algebra;
 mod changes;
 mod geo;
 mod pops;
 pub(crate) mod ranges;
-mod scan;
 
 use crate::owner::Owner;
 use changes::{remove_members, set_scores, Rules};
@@ -38,7 +37,6 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Zrangestore | Zremrangebyrank | Zremrangebyscore | Zremrangebylex => ranges::run(owner, command, args, out),
         Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop => pops::run(owner, command, args, out),
         Geoadd => geo::add(owner, args, out),
-        Zscan => scan::scan(owner, args, out),
         Geosearchstore | Georadius | Georadiusbymember => geo::run(owner, command, args, out),
         _ => algebra::run(owner, command, args, out),
     }

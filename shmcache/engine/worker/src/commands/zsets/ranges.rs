@@ -1,7 +1,7 @@
 //! ZRANGESTORE and the ZREMRANGEBY commands.
 
 use super::changes::{element_of, take_ranks};
-use crate::owner::collections::large::Element;
+use crate::owner::collections::large::{Element, Opened};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;
@@ -21,8 +21,15 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     };
     let bounds = Bounds::parse(by, args[2], args[3])?;
     let ranks = look(owner, args[1], |ranked| bounds.ranks(ranked))?;
-    let gone = take_ranks(owner, args[1], protocol::reply::ReplyRoom::UNLIMITED, |_| ranks)?;
-    out.int(gone.len() as i64);
+    let is_done = match owner.open(args[1], Kind::Zset)? {
+        Opened::Large(large) if ranks.len() == owner.length(&large) && !ranks.is_empty() => owner.remove(args[1]),
+        Opened::Large(large) => owner.remove_range(args[1], &large, ranks.clone()),
+        _ => false,
+    };
+    if !is_done {
+        take_ranks(owner, args[1], protocol::reply::ReplyRoom::UNLIMITED, |_| ranks.clone())?;
+    }
+    out.int(ranks.len() as i64);
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::rdb::writing::Writing;
 use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
-use reads::geo_search::Query;
+use reads::geo::search::Query;
 use shm::layout::Kind;
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -100,7 +100,7 @@ impl Owner {
     }
 
     /// Whether /dev/shm and the region can hold a group with so many bytes of data, in addition to everything else.
-    pub(super) fn has_space_for_group(&self, bytes: u64) -> bool {
+    pub(in crate::owner) fn has_space_for_group(&self, bytes: u64) -> bool {
         let free = self.log.map().object().ok().and_then(|object| free_bytes(object.as_fd()));
         self.region_has_room(2 * bytes) && free.is_none_or(|free| free >= SPACE_FACTOR * bytes)
     }

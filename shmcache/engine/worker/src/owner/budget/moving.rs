@@ -134,6 +134,10 @@ impl Owner {
 
     /// Move up to 32 small entries, or a large one.
     fn move_slice(&mut self, job: &mut Emptying) -> Progress {
+        // The pages of deleted trees cannot be moved.
+        if self.free_garbage() {
+            return Progress::Going;
+        }
         if let Some(mut helper) = job.helper.take() {
             let progress = self.move_slice(&mut helper);
             match progress {
@@ -189,14 +193,9 @@ impl Owner {
 
     /// Copy an entry elsewhere, have the index point there, and free its place.
     fn move_entry(&mut self, from: Offset, taken_max: u64) -> Result<(), Unmoved> {
-        let found = self
-            .forms_of(from)
-            .find_map(|offset| self.found_at(offset))
-            .ok_or(Unmoved::Unlinked)?;
-        // A group may have replaced or deleted it, also in the order of its collection.
-        if found.meta.is_part() && (self.is_committing() || self.is_waiting(self.key_at(found.offset))) {
-            return Err(Unmoved::Unlinked);
-        }
+        let Some(found) = self.forms_of(from).find_map(|offset| self.found_at(offset)) else {
+            return self.move_page(from, taken_max);
+        };
         if self.draft_at(found.offset).is_some() {
             return Err(Unmoved::Unlinked);
         }
@@ -211,6 +210,22 @@ impl Owner {
         let word = IndexWord::entry(found.word.tag(), to, found.meta);
         self.index.swing(&mut self.map, found.place, word);
         self.collection_moved(from, to, found.meta);
+        pass(FailPoint::EntryMoved);
+        self.heap.free(&mut self.map, from, bytes);
+        Ok(())
+    }
+
+    /// The same for a page or a single leaf of a tree.
+    fn move_page(&mut self, from: Offset, taken_max: u64) -> Result<(), Unmoved> {
+        let slot = self.slot_of_page(from).ok_or(Unmoved::Unlinked)?;
+        let bytes = self.map.meta(from).entry_bytes();
+        let to = self
+            .heap
+            .allocate_within(&mut self.map, bytes, taken_max)
+            .map_err(|_| Unmoved::NoRoom)?;
+        self.map.copy(from.at(), to.at(), bytes);
+        pass(FailPoint::EntryCopied);
+        self.relink_page(slot, to);
         pass(FailPoint::EntryMoved);
         self.heap.free(&mut self.map, from, bytes);
         Ok(())

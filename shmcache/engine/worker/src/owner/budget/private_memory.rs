@@ -1,23 +1,23 @@
 //! The owner's private memory that grows with the data, and loaded data that fit only without it.
 //!
-//! The orders of large collections count against the limit. Earlier releases did not count them, so data that come from a
+//! Large collections can take more than in earlier releases (`allowance_bytes`), so data that come from a
 //! warm restart, from disk or from a full sync may exceed the limit by that much. Housekeeping evicts nothing for this
 //! excess. Each write of a client evicts twice what it takes, or is refused, until the shard is within its limit.
 
 use crate::owner::collections::rooted_at;
 use crate::owner::create::page_limit;
 use crate::owner::Owner;
-use shm::layout::classes::{COLLECTION_BYTES, ITEM_BYTES};
+use shm::layout::classes::COLLECTION_BYTES;
 use shm::layout::{Offset, PAGE_BYTES};
 
-/// Data that exceed the limit by this fraction of it even without their orders did not fit in an earlier release either.
+/// Data that exceed the limit by this fraction of it even without that allowance did not fit in an earlier release either.
 /// It allows for a limit that the supervisor has not yet adjusted to the shard's use.
 const MISFIT_DIVISOR: u64 = 16;
 
 impl Owner {
-    /// During the walk after an attach, the estimate of the heap's use includes the orders.
+    /// During the walk after an attach, the estimate of the heap's use includes the collections' records.
     #[inline]
-    pub(in crate::owner) fn order_bytes(&self) -> u64 {
+    pub(in crate::owner) fn collection_bytes(&self) -> u64 {
         if self.walk.is_none() {
             self.collections.bytes()
         } else {
@@ -25,17 +25,25 @@ impl Owner {
         }
     }
 
-    /// The part of that for one entry.
-    pub(super) fn order_bytes_of(&self, offset: Offset) -> u64 {
-        match self.meta_of(offset).is_part() {
-            true => ITEM_BYTES,
+    /// What an entry takes in addition to its own memory: a head its pages, and a root its collection's record.
+    pub(super) fn bytes_below(&self, offset: Offset) -> u64 {
+        match self.meta_of(offset).is_head() {
+            true => self.head_at(offset).head.bytes,
             false => rooted_at(&self.map, offset.0).map_or(0, |_| COLLECTION_BYTES),
+        }
+    }
+
+    /// By how much the large collections may exceed their size in an earlier release.
+    fn allowance_bytes(&self) -> u64 {
+        match self.walk {
+            Some(_) => 0,
+            None => self.collections.bytes() + self.collections.growth_bytes,
         }
     }
 
     /// What counts against the bound on the memory taken (`release.rs`).
     pub(in crate::owner) fn private_bytes(&self) -> u64 {
-        self.order_bytes() + self.evictor.charged_bytes() + self.deadlines.bytes()
+        self.collection_bytes() + self.evictor.charged_bytes() + self.deadlines.bytes()
     }
 
     /// How far the data may exceed the limit.
@@ -44,7 +52,7 @@ impl Owner {
             _ if !self.budget.has_loaded_data && !self.is_replica() => 0,
             // As the previous owner has published it.
             Some(_) => self.counters.tolerated_bytes,
-            None => self.order_bytes(),
+            None => self.allowance_bytes(),
         }
     }
 
@@ -75,10 +83,10 @@ impl Owner {
     /// Before each of these records.
     #[inline]
     pub(in crate::owner) fn admit_loaded(&mut self) {
-        if self.budget.has_loaded_data && self.order_bytes() > 0 {
+        if self.budget.has_loaded_data && self.allowance_bytes() > 0 {
             let reserve_end = || page_limit(self.memory_bytes()) * PAGE_BYTES;
             let limit = if self.evicts() { self.memory_bytes() } else { reserve_end() };
-            self.budget.admission.raised_limit = limit.saturating_add(self.order_bytes());
+            self.budget.admission.raised_limit = limit.saturating_add(self.allowance_bytes());
         }
     }
 
@@ -99,7 +107,7 @@ impl Owner {
         self.publish_figures();
     }
 
-    /// After an attach, and again when its walk has found the orders.
+    /// After an attach, and again when its walk has found the collections.
     pub(in crate::owner) fn note_attached(&mut self) {
         if !self.is_replica() && self.tolerated_excess_bytes() > 0 {
             self.evict_excess_gradually();

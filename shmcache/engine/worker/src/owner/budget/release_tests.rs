@@ -110,7 +110,8 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
             data_bytes(&regions) <= owner.taken_bytes() + 2 * shm::system::page_bytes(),
             "{point:?}"
         );
-        assert!(owner.taken_bytes() < 2 * MB + stranded_bytes_max(), "{point:?}");
+        // The hash's leaves leave a partly filled slab in each of many size classes.
+        assert!(owner.taken_bytes() < 5 * MB / 2 + stranded_bytes_max(), "{point:?}");
         assert_eq!(owner.digest(), digest, "{point:?}");
         owner.set_memory(16 * MB).unwrap();
         fill(&mut owner);

@@ -9,13 +9,14 @@ use super::credit::MANY_WRITES;
 use super::shortage::{Shape, AT_ONCE_BYTES_MAX};
 use crate::heap::Full;
 use crate::index::{Found, BUCKET_SHARE_BYTES, FIRST_LEVEL};
-use crate::owner::collections::large::{Large, PART_BYTES};
+use crate::owner::collections::large::Large;
 use crate::owner::collections::rooted_at;
+use crate::owner::collections::tree::change::UNLIMITED;
 use crate::owner::Owner;
 use protocol::Refused;
 use shm::events::is_move;
 use shm::failpoint::{pass, FailPoint};
-use shm::layout::classes::{entry_footprint, COLLECTION_BYTES, ITEM_BYTES};
+use shm::layout::classes::{entry_footprint, COLLECTION_BYTES};
 use shm::layout::policy::Policy;
 use shm::layout::*;
 use shm::log::annex::MAX_GROUP_BYTES;
@@ -24,11 +25,6 @@ use smallvec::SmallVec;
 
 /// Below this a command that adds to a collection is not looked at as a whole: what it may cost others in vain is not worth it.
 pub(in crate::owner) const LARGE_COMMAND_BYTES: u64 = 1 << 20;
-
-/// What a part with so many bytes of name and value takes.
-pub(super) fn part_footprint(bytes: usize) -> u64 {
-    entry_footprint(bytes as u64 + PART_BYTES)
-}
 
 /// The old value of a key.
 #[derive(Clone, Copy)]
@@ -63,7 +59,43 @@ impl Owner {
                 return Ok(offset);
             }
         }
-        self.allocate_at_limit(bytes, replaced)
+        // The open group frees the pages that it has replaced.
+        self.with_credit(self.collections.drafts.replaced_bytes, |owner| owner.allocate_at_limit(bytes, replaced))
+    }
+
+    /// Whether entries of about so many bytes fit without making room.
+    #[inline]
+    pub(in crate::owner) fn has_room_for(&self, bytes: u64) -> bool {
+        self.used_bytes() + entry_footprint(bytes + 4 * WORD) + BUCKET_BYTES <= self.memory_limit()
+    }
+
+    /// Memory for a page or a head. It may exceed the limit by `credit`, which the change frees afterwards.
+    #[inline]
+    pub(in crate::owner) fn allocate_page(&mut self, bytes: u64, credit: u64) -> Result<Offset, Refused> {
+        if self.used_bytes() + entry_footprint(bytes) <= self.memory_limit().saturating_add(credit) {
+            if let Ok(offset) = self.allocate_within_bound(bytes) {
+                return Ok(offset);
+            }
+        }
+        self.allocate_page_at_limit(bytes, credit)
+    }
+
+    #[cold]
+    fn allocate_page_at_limit(&mut self, bytes: u64, credit: u64) -> Result<Offset, Refused> {
+        if credit != UNLIMITED {
+            return self.with_credit(credit, |owner| owner.allocate(bytes, None));
+        }
+        // A removal evicts nothing, unless /dev/shm is full.
+        let limit = std::mem::replace(&mut self.heap.page_limit, u64::MAX);
+        let result = loop {
+            match self.heap.allocate(&mut self.map, bytes) {
+                Ok(offset) => break Ok(offset),
+                Err(full) if self.make_way(full).is_err() => break Err(Refused::NoSpace),
+                Err(_) => {}
+            }
+        };
+        self.heap.page_limit = limit;
+        result
     }
 
     #[inline]
@@ -136,12 +168,13 @@ impl Owner {
 
     /// How many of `count` new parts fit into the reserve for growth. Each has `bytes` of name and value.
     pub fn parts_that_fit(&mut self, mut count: usize, bytes: usize) -> Result<usize, Refused> {
-        let all_bytes = count as u64 * part_footprint(bytes);
+        let each = self.bytes_within(Kind::Stream, bytes, 0);
+        let all_bytes = count as u64 * each;
         if !self.try_draw(all_bytes) {
             self.draw(all_bytes.min(self.instance_bytes()))?;
         }
         let limit = self.limit_with(Reserve::Growth);
-        while count > 0 && !self.can_make_room(count as u64 * part_footprint(bytes), limit) {
+        while count > 0 && !self.can_make_room(count as u64 * each, limit) {
             count /= 2;
         }
         Ok(count)
@@ -158,13 +191,13 @@ impl Owner {
 
     /// As `expect_room`, of names and lengths of values that a large collection gets. What it has already takes no more.
     pub fn expect_parts<'a>(&mut self, large: &Large, parts: impl Iterator<Item = (&'a [u8], usize)> + Clone) -> Result<(), Refused> {
-        let sizes = parts.clone().map(|(name, length)| name.len() + length);
-        let (count, bytes) = sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes as u64));
+        let sizes = parts.clone().map(|(name, length)| self.bytes_within(large.kind, name.len(), length));
+        let (count, bytes) = sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
         if count <= MANY_WRITES && bytes <= LARGE_COMMAND_BYTES {
             return Ok(());
         }
         // Rounding adds a quarter at most.
-        let least = bytes + count as u64 * PART_BYTES;
+        let least = bytes;
         if self.try_draw(least / 4 * 5) {
             return self.draw(least);
         }
@@ -172,8 +205,8 @@ impl Owner {
             return Ok(());
         }
         let growth = |(name, length): (&[u8], usize)| {
-            let old = self.part_value(large, name).map_or(0, |old| part_footprint(name.len() + old.len()));
-            part_footprint(name.len() + length).saturating_sub(old)
+            let bytes = |length| self.bytes_within(large.kind, name.len(), length);
+            bytes(length).saturating_sub(self.stored_part(large, name).map_or(0, |old| bytes(old.value.len())))
         };
         let growth = parts.map(growth).sum();
         // Also without any growth: a shard that is over its limit refuses the write.
@@ -192,10 +225,6 @@ impl Owner {
             .index
             .find(&self.map, self.index.hash(key), key)
             .filter(|_| !self.in_group());
-        if old.is_some_and(|old| self.is_large_root(&old)) {
-            // All of its parts count as room.
-            self.learn_collections();
-        }
         let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
         if !self.may_allocate(bytes, Shape::Entries, self.memory_limit().saturating_add(old_bytes)) {
             if self.open_reserve() {
@@ -358,15 +387,13 @@ impl Owner {
         }
     }
 
-    /// What goes when this entry goes: it, and the parts of the collection whose root it is. (Without those that the walk after an attach has yet to find.)
+    /// What goes when this entry goes: it, and the collection whose root it is.
     pub(in crate::owner) fn bytes_of(&self, found: &Found) -> u64 {
         if self.heap.is_viewed(found.offset, found.meta.entry_bytes()) {
             return 0;
         }
         let entry = entry_footprint(found.meta.entry_bytes());
-        let parts = rooted_at(&self.map, found.offset.0).map(|id| self.collections.order(id));
-        let bytes_at = |at: u64| entry_footprint(self.meta_of(Offset(at)).entry_bytes()) + ITEM_BYTES;
-        entry + parts.map_or(0, |parts| COLLECTION_BYTES + parts.iter().map(|item| bytes_at(item.at())).sum::<u64>())
+        entry + rooted_at(&self.map, found.offset.0).map_or(0, |id| COLLECTION_BYTES + self.tree_bytes(id))
     }
 
     /// There are no pages for a slab: learn what is free, or empty a sparse slab. False if neither helps.
@@ -416,15 +443,15 @@ impl Owner {
         // The index shrinks with its entries.
         let index_bytes = match self.may_shrink() {
             true => (BUCKET_BYTES + WORD) << FIRST_LEVEL,
-            false => self.used_bytes() - self.heap.used_bytes() - self.order_bytes(),
+            false => self.used_bytes() - self.heap.used_bytes() - self.collection_bytes(),
         };
-        Survey { evictable_bytes: 0, staying_bytes: index_bytes + self.heap.aside_bytes() }
+        Survey { evictable_bytes: self.collections.garbage.bytes, staying_bytes: index_bytes + self.heap.aside_bytes() }
     }
 
     pub(super) fn survey_bucket(&self, bucket: u64, survey: &mut Survey) {
         self.index.prefetch_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
         self.index.for_each(&self.map, bucket, |_, word| {
-            let bytes = entry_footprint(self.meta_of(word.offset()).entry_bytes()) + self.order_bytes_of(word.offset());
+            let bytes = entry_footprint(self.meta_of(word.offset()).entry_bytes()) + self.bytes_below(word.offset());
             if self.may_go(word) {
                 survey.evictable_bytes += bytes;
             } else {
@@ -442,8 +469,8 @@ impl Owner {
     fn may_go(&self, word: IndexWord) -> bool {
         let offset = word.offset();
         let meta = self.meta_of(offset);
-        if meta.is_part() {
-            let id = self.part_id(offset);
+        if meta.is_head() {
+            let id = self.collection_at(offset);
             let roots = self.collections.roots(id);
             return self.serves_slot(id.slot) && !self.is_collection_needed(id) && roots.iter().all(|&root| self.may_evict(Offset(root)));
         }

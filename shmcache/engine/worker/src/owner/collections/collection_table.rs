@@ -129,11 +129,6 @@ impl<T: Default> CollectionTable<T> {
         self.records[before].next = next;
     }
 
-    /// The id of the record with this number, below `len`. Only a removal changes the numbers.
-    pub fn id_at(&self, number: usize) -> CollectionId {
-        self.records[number].id
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (CollectionId, &T)> {
         self.records.iter().map(|record| (record.id, &record.value))
     }

@@ -133,16 +133,21 @@ impl Owner {
 
     /// Free all subkeys that a collection tombstone covers, at once.
     pub(super) fn free_deleted(&mut self, collection: CollectionId) {
-        let Some((stamp, order)) = self.collections.pending_deletion(collection) else {
+        let Some(stamp) = self
+            .collections
+            .pending_deletion(collection)
+            .filter(|_| !self.is_changing(collection))
+        else {
             return;
         };
-        let subkeys = order.iter().map(|item| Offset(item.at()));
-        let deleted: Vec<Offset> = subkeys.filter(|&offset| self.map.stamp(offset) <= stamp).collect();
-        for offset in deleted.into_iter().rev() {
-            if let Some(found) = self.found_at(offset) {
-                self.unlink(&found);
-            }
-        }
+        self.remove_older(
+            collection,
+            Origin {
+                stamp: stamp + 1,
+                node: 0,
+            },
+            false,
+        );
         self.collections.end_deletion(collection);
     }
 

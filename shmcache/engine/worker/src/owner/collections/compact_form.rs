@@ -90,7 +90,7 @@ impl Owner {
         limit.by_size(kind).holds(kind, value) && !limit.holds(kind, value)
     }
 
-    /// Before an active-active peer serves: enlarge all that is compact by size. The next start repeats an unfinished walk.
+    /// Before an active-active peer serves: enlarge all that is compact by size, and unpack all trees. The next start repeats an unfinished walk.
     pub fn enlarge_for_peers(&mut self) -> Result<(), ApplyError> {
         if self.map.load(header::ENLARGED_FOR_PEERS) != 0 {
             return Ok(());
@@ -111,6 +111,8 @@ impl Owner {
             }
             bucket += 1;
         }
+        self.learn_collections();
+        self.collections.ids().into_iter().try_for_each(|id| self.unpack(id))?;
         self.map.store(header::ENLARGED_FOR_PEERS, 1);
         Ok(())
     }

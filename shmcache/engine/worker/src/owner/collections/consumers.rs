@@ -8,10 +8,8 @@
 
 use super::large::Large;
 use super::stream::{Consumer, Part, Pending, StreamId};
-use super::{name_at, value_at};
 use crate::owner::Owner;
 use shm::clock::now_ms;
-use shm::memory::OwnerMap;
 use shm::parts::CollectionId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,24 +62,33 @@ impl Consumers {
         self.pending.is_empty() && self.attempts.is_empty()
     }
 
-    /// The orders are being built again.
-    pub fn forget_pending(&mut self) {
-        self.pending.clear();
+    /// A group's changes of this stream were undone.
+    pub fn forget_pending(&mut self, stream: CollectionId) {
+        self.pending.remove(&stream);
     }
 
-    /// A stream's order had the part at `old`, and now has the one at `new`, of the same name.
-    pub fn follow(&mut self, map: &OwnerMap, stream: CollectionId, old: Option<u64>, new: Option<u64>) {
-        let Some(name) = new.or(old).map(|at| name_at(map, at)) else {
-            return;
-        };
+    /// The stream is gone.
+    pub fn forget(&mut self, stream: CollectionId) {
+        self.forget_pending(stream);
+        while let Some((key, _)) = self
+            .attempts
+            .range((stream, Vec::new())..)
+            .next()
+            .filter(|(key, _)| key.0 == stream)
+        {
+            self.attempts.remove(&key.clone());
+        }
+    }
+
+    /// An item of a stream's second tree had the value `old`, and now has `new`.
+    pub fn follow(&mut self, stream: CollectionId, name: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
         match Part::of_name(name) {
             Some(Part::Consumer(..)) if new.is_none() => drop(self.attempts.remove(&(stream, name.to_vec()))),
             Some(Part::Pending(group, id)) => {
                 let Some(groups) = self.pending.get_mut(&stream) else { return };
                 let Some(index) = groups.get_mut(group) else { return };
-                let pending_at = |at| Pending::of_value(id, value_at(map, at));
-                old.into_iter().for_each(|at| index.remove(pending_at(at)));
-                new.into_iter().for_each(|at| index.add(pending_at(at)));
+                old.into_iter().for_each(|value| index.remove(Pending::of_value(id, value)));
+                new.into_iter().for_each(|value| index.add(Pending::of_value(id, value)));
                 if index.by_consumer.is_empty() {
                     groups.remove(group);
                 }
@@ -172,13 +179,13 @@ impl Owner {
     }
 
     /// Part of `verify`.
-    pub(super) fn verify_consumers(&self) -> Result<(), String> {
+    pub(in crate::owner) fn verify_consumers(&self) -> Result<(), String> {
         for (&stream, groups) in &self.collections.consumers.pending {
             let mut found: BTreeMap<Vec<u8>, Index> = BTreeMap::new();
-            for item in self.collections.order(stream).iter() {
-                match Part::of_name(self.item_name(item)) {
+            for item in super::tree::items::Items::of(&self.map, &self.head(stream, shm::layout::Kind::Stream), 1).all() {
+                match Part::of_name(item.name) {
                     Some(Part::Pending(group, id)) if groups.contains_key(group) => {
-                        let pending = Pending::of_value(id, self.item_value(item));
+                        let pending = Pending::of_value(id, item.value);
                         found.entry(group.to_vec()).or_default().add(pending);
                     }
                     _ => {}

@@ -1,23 +1,19 @@
 //! Freeing the parts of collections that have no root, and deleting the roots that have no parts.
 //!
-//! A collection whose last root is gone is dying: its parts are freed in slices, without records, because every host that
+//! A collection whose last root is gone is dying: its head is unlinked and its pages are freed in slices, without records, because every host that
 //! sees the root go does the same. Active-active peers free only what a collection tombstone covers
 //! (`collection_tombstones.rs`). Other parts without a root stay for an hour, because a full sync brings entries in no order.
 //!
 //! Invariant: nothing is deleted for lack of a root or of parts until the index walk after an attach has ended. Before that,
 //! an entry that the owner does not know may still be in the index.
 
-use super::order::Order;
-use super::{Collection, ALL_PARTS};
+use super::ALL_PARTS;
 use crate::owner::Owner;
-use shm::layout::classes::{entry_footprint, ITEM_BYTES};
-use shm::layout::{Kind, Offset};
+use shm::layout::{Kind, Offset, Origin};
 use shm::parts::CollectionId;
 
 /// How long parts may be without a root before they are garbage.
 const ROOTLESS_MS: u64 = 3_600_000;
-/// Parts freed between two looks at the clock, or when memory is wanted.
-const FREE_SLICE: usize = 64;
 /// The queue of dying collections keeps room for so many once it is empty.
 const DYING_KEPT: usize = 1024;
 /// The size of the dying collections is estimated from so many of them.
@@ -27,9 +23,9 @@ impl Owner {
     /// One slice of housekeeping. False if there is nothing to do now.
     pub(in crate::owner) fn collect_garbage(&mut self) -> bool {
         if self.walk.is_some() {
-            return false;
+            return self.free_garbage();
         }
-        // The orders lack the parts that an open transaction has deleted, and it may yet abort.
+        // An open transaction may have deleted the last element, and may yet abort.
         let is_certain = !self.in_group();
         let Some(id) = is_certain.then(|| self.collections.maybe_emptied.pop_first()).flatten() else {
             return self.free_dying();
@@ -41,36 +37,31 @@ impl Owner {
         true
     }
 
-    /// An estimate of what `free_dying` will free. The middle part of a collection stands for all of its parts.
+    /// An estimate of what `free_dying` will free.
     #[cold]
     pub(in crate::owner) fn dying_bytes(&self) -> u64 {
-        let bytes_of = |id: &CollectionId| {
-            let known = self
-                .collections
-                .by_id
-                .get(id)
-                .filter(|known| known.roots.is_empty() && !known.order.is_empty())?;
-            let order = Order::new(&known.order, &self.collections.blocks);
-            let item = order.get(order.at_rank(order.len() / 2))?;
-            let parts = order.len().div_ceil(item.elements().max(1)) as u64;
-            Some(parts * (entry_footprint(self.meta_of(Offset(item.at())).entry_bytes()) + ITEM_BYTES))
-        };
         let stride = self.collections.dying.len().div_ceil(DYING_SAMPLES).max(1);
         let sampled = self.collections.dying.iter().step_by(stride).filter(|_| self.walk.is_none());
-        sampled.filter_map(bytes_of).sum::<u64>() * stride as u64
+        let rootless = sampled.filter(|&&id| self.collections.is_rootless(id));
+        self.collections.garbage.bytes + rootless.map(|&id| self.tree_bytes(id)).sum::<u64>() * stride as u64
     }
 
-    /// Free some parts of collections that are gone. True if any were. It finishes the walk, if there are such collections.
+    /// Free some pages of collections that are gone. True if any were. It finishes the walk, if there are such collections.
     pub(in crate::owner) fn free_dying(&mut self) -> bool {
-        if !self.collections.is_any_dying() || !self.learn_collections() {
+        if !self.collections.garbage.is_empty() {
+            return self.free_garbage();
+        }
+        if self.collections.dying.is_empty() || !self.learn_collections() {
             return false;
         }
-        let (mut freed, mut passed) = (0, 0);
-        while let (true, Some(&id)) = (
-            freed < FREE_SLICE && passed < self.collections.dying.len(),
-            self.collections.dying.front(),
-        ) {
-            if self.is_pinned(id) {
+        let mut passed = 0;
+        while let Some(&id) = self
+            .collections
+            .dying
+            .front()
+            .filter(|_| passed < self.collections.dying.len())
+        {
+            if self.is_pinned(id) || self.is_changing(id) {
                 // The command under way still reads it, and may need the memory of those behind it.
                 self.collections.dying.rotate_left(1);
                 passed += 1;
@@ -85,34 +76,31 @@ impl Owner {
             if may_be_syncing || self.is_replica() && self.collections.syncing.contains(&id.slot) {
                 break;
             }
+            self.collections.dying.pop_front();
             // It may have been given a root again.
             let dying = self.collections.by_id.get(&id).filter(|known| known.roots.is_empty());
-            let next = dying.and_then(
-                |Collection {
-                     order, free_to, skipped, ..
-                 }| {
-                    let order = Order::new(order, &self.collections.blocks);
-                    let end = order.at_rank(order.len().saturating_sub(*skipped));
-                    Some((order.backward(end).next()?, *free_to))
+            let before = self.used_bytes();
+            match dying.map_or(0, |known| known.free_to) {
+                0 => {}
+                ALL_PARTS if !self.begin_freeing(id) => {}
+                ALL_PARTS => match self.find_head(id) {
+                    Some(head) => self.unlink(&head),
+                    None => self.collections.by_id.remove(&id),
                 },
-            );
-            let Some((item, free_to)) = next.filter(|next| next.1 != ALL_PARTS || self.begin_freeing(id)) else {
-                self.collections.dying.pop_front();
-                continue;
-            };
-            // A part of an open group has no place in the index: it is the group's to free.
-            match self
-                .found_at(Offset(item.at()))
-                .filter(|found| self.origin_of(found).stamp <= free_to)
-            {
-                Some(found) => {
-                    self.unlink(&found);
-                    freed += 1;
-                }
-                None => self.collections.by_id.get_or_default(id).skipped += item.elements().max(1),
+                stamp => self.remove_older(
+                    id,
+                    Origin {
+                        stamp: stamp + 1,
+                        node: 0,
+                    },
+                    false,
+                ),
+            }
+            if self.free_garbage() || self.used_bytes() < before {
+                return true;
             }
         }
-        freed > 0
+        false
     }
 
     /// Parts without a root are garbage: nothing is on its way that would bring one.
@@ -159,7 +147,7 @@ impl Owner {
     /// As `drop_if_emptied`, at a later tick.
     #[cold]
     pub(in crate::owner) fn drop_if_emptied_soon(&mut self, id: CollectionId) {
-        if self.removes_keys() && self.collections.order(id).is_empty() {
+        if self.removes_keys() && self.stamped_head(id).is_none() {
             self.collections.maybe_emptied.insert(id);
         }
     }
@@ -170,7 +158,7 @@ impl Owner {
             return self.drop_if_emptied_soon(id);
         }
         // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
-        let Some(root) = self.collections.emptied(id).filter(|_| self.removes_keys()) else {
+        let Some(root) = self.emptied(id).filter(|_| self.removes_keys()) else {
             return;
         };
         if self.is_active_active() {

@@ -30,9 +30,9 @@ pub struct HiddenRoots {
 
 impl Owner {
     /// A root or subkey of this collection has changed.
-    pub(super) fn request_review(&mut self, collection: CollectionId) {
+    pub(in crate::owner) fn request_review(&mut self, collection: CollectionId) {
         let has_root = !self.collections.roots(collection).is_empty();
-        if self.collections.emptied(collection).is_some()
+        if self.emptied(collection).is_some()
             || has_root && self.collections.pending_deletion(collection).is_some()
             || !has_root && self.hidden.keys.contains_key(&collection)
         {
@@ -42,14 +42,15 @@ impl Owner {
 
     /// Hide or restore the root of one collection, if necessary. False if none waits for that.
     pub(in crate::owner) fn review_collection(&mut self) -> bool {
-        if self.walk.is_some() || !self.is_active_active() {
+        // An open transaction may have changed any collection, and may yet abort.
+        if self.walk.is_some() || !self.is_active_active() || !self.collections.drafts.is_empty() {
             return false;
         }
         let Some(collection) = self.hidden.to_review.pop_first() else {
             return false;
         };
         self.free_deleted(collection);
-        match self.collections.emptied(collection) {
+        match self.emptied(collection) {
             Some(root) => self.hide_root(Offset(root), Effect::Delete),
             None if self.collections.get(collection).is_some() => self.restore_root(collection),
             None => {}
@@ -139,8 +140,8 @@ impl Owner {
                 let is_root = record.kind.is_collection() && root_id(record.value).is_some();
                 is_root && found.meta.is_tombstone() && found.meta.value_bytes() == 0
             }
-            Effect::Delete | Effect::Expired if !self.is_active_active() && self.knows_parts() => {
-                rooted_at(&self.map, found.offset.0).is_some_and(|collection| self.collections.order(collection).is_empty())
+            Effect::Delete | Effect::Expired if !self.is_active_active() => {
+                rooted_at(&self.map, found.offset.0).is_some_and(|collection| self.find_head(collection).is_none())
             }
             _ => false,
         }

@@ -4,16 +4,15 @@
 //! is what WATCH and last-write-wins look at. One part may be changed without a group, for a kill between the two records leaves a change that
 //! nobody was told of; several belong in one (`grouped`), up to what the log takes.
 
-use super::long_names::key_of;
-use super::order::{Item, Order, Position};
-use super::{name_at, value_at};
-use crate::index::{Found, PREFETCHED};
+use super::tree::items::{each_element, Item};
+use super::value_at;
+use crate::index::Found;
 use crate::owner::{Entry, Owner};
 use protocol::Refused;
 use shm::compact::{string_bytes, Builder, Compact};
 use shm::layout::roots::{has_long_names, root_id, root_value, score_of, FORM_COMPACT, ROOT_BYTES};
 use shm::layout::*;
-use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
+use shm::parts::{CollectionId, MAX_NAME_BYTES};
 use shm::slots::slot_of;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -39,8 +38,10 @@ pub struct CompactLimits {
 }
 
 const STREAM_NODE_ENTRIES: usize = 100;
-/// What a part takes beside name and value: head and name of its entry, its share of the index, its item in the order, rounding.
+/// What a single leaf takes in addition to name and value: its header, its subkey, its slot, and rounding.
 pub(in crate::owner) const PART_BYTES: u64 = 80;
+/// The same for a packed element, with its share of the page's header and slot.
+const PACKED_BYTES: u64 = 4;
 
 impl Default for CompactLimits {
     fn default() -> CompactLimits {
@@ -201,7 +202,6 @@ impl Owner {
                     has_long_names: has_long_names(value),
                 };
                 self.pin(large.collection());
-                self.note_large(key, &large);
                 Opened::Large(large)
             }
             None => Opened::Compact(entry),
@@ -214,117 +214,23 @@ impl Owner {
         Compact::parse(self.value(entry)).unwrap_or_else(|| Compact::parse(&NOTHING).expect("an empty value"))
     }
 
-    // ------------------------------------------------------------ parts
-
-    /// A live part by its name. `element_value` gives its value.
-    pub fn part(&mut self, large: &Large, name: &[u8]) -> Option<Entry> {
-        let entry = self.lookup(&key_of(large.collection(), name));
-        if entry.is_none() {
-            // It may have just expired, and been the last.
-            self.drop_if_emptied(large.collection());
-        }
-        entry
-    }
-
-    /// The value of a part that has no deadline, without more ado: it counts as no access.
-    pub fn part_value(&self, large: &Large, name: &[u8]) -> Option<&[u8]> {
-        let offset = self.visible(&key_of(large.collection(), name))?;
-        // On a peer a deleted part leaves a tombstone under its name.
-        (!self.meta_of(offset).is_tombstone()).then(|| value_at(&self.map, offset.0))
-    }
-
-    pub fn put_part(&mut self, large: &Large, name: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {
-        if name.len() > MAX_NAME_BYTES {
-            return self.put_long_part(large, name, value, deadline);
-        }
-        let key = part_key(large.slot, large.id, name);
-        self.put(&key, large.kind.part(), value, deadline).map(|_| ())
-    }
-
-    /// As `put_part`, for a hash outside of transactions (see `replace_field`). `old`: the field as it was looked up just now.
-    pub fn put_part_over(
-        &mut self,
-        old: Option<&Entry>,
-        large: &Large,
-        name: &[u8],
-        value: &[u8],
-        deadline: u64,
-    ) -> Result<(), Refused> {
-        if name.len() > MAX_NAME_BYTES {
-            return self.put_long_part(large, name, value, deadline);
-        }
-        let key = part_key(large.slot, large.id, name);
-        if self.in_group() && old.is_some_and(|old| old.place.is_some()) {
-            return self.replace_field(&key, value, deadline);
-        }
-        self.put_over(old, &key, large.kind.part(), value, deadline).map(|_| ())
-    }
-
-    /// False if there is none.
-    pub fn remove_part(&mut self, large: &Large, name: &[u8]) -> bool {
-        self.remove(&key_of(large.collection(), name))
-    }
-
-    /// The parts in order. (After a restart the first look at any order waits until all parts are found.)
-    pub fn order(&mut self, large: &Large) -> Order<'_> {
-        // An error is found again, and told, by `tick`.
-        let _ = self.find_parts();
-        self.known_order(large)
-    }
-
-    /// As `order`, between changes of one command: `order` was called before.
-    pub fn known_order(&self, large: &Large) -> Order<'_> {
-        debug_assert!(self.knows_parts());
-        self.collections.order(large.collection())
-    }
-
-    /// As `known_order(large).iter()`, for who looks at each entry: they are on their way to the cache before their turn.
-    pub fn each_item(&self, large: &Large) -> impl Iterator<Item = Item> + '_ {
-        let order = self.known_order(large);
-        let mut ahead = order.iter().skip(PREFETCHED);
-        order.iter().inspect(move |_| {
-            if let Some(next) = ahead.next() {
-                self.map.prefetch(next.at());
-                // A short name may lie on the next line.
-                self.map.prefetch(next.at() + BUCKET_BYTES / 2);
-            }
-        })
-    }
-
-    pub fn length(&mut self, large: &Large) -> usize {
-        self.order(large).len()
-    }
-
+    /// The number of elements, including expired fields; in a stream, of its entries.
     #[inline]
-    pub fn item_name(&self, item: Item) -> &[u8] {
-        name_at(&self.map, item.at())
+    pub fn length(&self, large: &Large) -> usize {
+        self.items(large).count()
     }
 
-    #[inline]
-    pub fn item_value(&self, item: Item) -> &[u8] {
-        value_at(&self.map, item.at())
-    }
-
-    /// Of a hash's field, unix ms; 0 = none.
-    pub fn item_deadline(&self, item: Item) -> u64 {
-        let offset = Offset(item.at());
-        self.map.deadline(offset, self.meta_of(offset))
-    }
-
-    /// False for a hash's field whose deadline has passed, and that is not reclaimed yet.
-    pub fn item_lives(&self, item: Item) -> bool {
-        let deadline = self.item_deadline(item);
-        deadline == 0 || deadline > self.expiry_ms()
+    /// About what an element takes in a large collection.
+    pub fn bytes_within(&self, kind: Kind, name_bytes: usize, value_bytes: usize) -> u64 {
+        let bytes = (name_bytes + value_bytes) as u64;
+        let is_packed = self.has_one_writer() && bytes <= shm::tree::PACKED_ELEMENT_BYTES_MAX as u64;
+        let by_member = if kind == Kind::Zset { name_bytes.min(20) as u64 + 8 + PACKED_BYTES } else { 0 };
+        bytes + by_member + if is_packed { PACKED_BYTES + bytes / 16 } else { PART_BYTES }
     }
 
     /// What an entry says of itself.
     pub fn meta_of(&self, offset: Offset) -> Meta {
         self.map.meta(offset)
-    }
-
-    /// Where a part of this sort and name stands or would stand in the order.
-    pub fn find_in_order(&self, large: &Large, sort: u64, name: &[u8]) -> (Position, bool) {
-        self.known_order(large).find(sort, name, |at| name_at(&self.map, at))
     }
 
     // ------------------------------------------------------------ roots
@@ -413,7 +319,7 @@ impl Owner {
     pub fn store_large(&mut self, key: &[u8], kind: Kind, elements: &[Element], deadline: u64) -> Result<Large, Refused> {
         let bytes = elements
             .iter()
-            .map(|element| bytes_within(kind, &element.name, &element.value));
+            .map(|element| self.bytes_within(kind, element.name.len(), element.value.len()));
         self.store_filled(key, kind, deadline, bytes.sum(), |owner, large| {
             owner.put_more(large, elements)
         })
@@ -467,47 +373,32 @@ impl Owner {
         if large.kind == Kind::List {
             return self.put_elements(large, elements);
         }
-        for some in elements.chunks(PREFETCHED) {
-            self.prefetch_parts(large, some.iter().map(|element| &element.name[..]));
-            for element in some {
-                self.put_part(large, &element.name, &element.value, element.deadline)?;
-            }
-        }
-        Ok(())
+        let put = |element: &Element| self.put_part(large, &element.name, &element.value, element.deadline).map(drop);
+        elements.iter().try_for_each(put)
     }
 
     /// Give a key a copy of a large collection, part by part. The key `deleted` goes in one group with the copy's root.
     pub fn copy_large(&mut self, from: &Large, key: &[u8], deleted: Option<&[u8]>) -> Result<(), Refused> {
-        self.order(from);
-        // Writing may move parts: all are read first.
-        let mut bytes = Vec::new();
-        let mut parts = Vec::new();
-        for item in self.each_item(from) {
-            if self.item_lives(item) {
-                let (name, value) = (self.item_name(item), self.item_value(item));
-                bytes.extend_from_slice(name);
-                bytes.extend_from_slice(value);
-                let kind = self.meta_of(Offset(item.at())).kind();
-                parts.push((name.len(), value.len(), kind, self.item_deadline(item)));
+        // Writing may move pages, so all elements are read first.
+        let (mut bytes, mut parts, mut room) = (Vec::new(), Vec::new(), 0);
+        each_element(&self.map, &self.head(from.collection(), from.kind), |item, _| {
+            if self.is_live(&item) {
+                bytes.extend_from_slice(item.name);
+                bytes.extend_from_slice(item.value);
+                parts.push((item.name.len(), item.value.len(), item.is_chunk, item.deadline));
+                room += self.bytes_within(from.kind, item.name.len(), item.value.len());
             }
-        }
+            true
+        });
         if parts.is_empty() {
             self.remove_all(&[&[key][..], deleted.as_slice()].concat());
             return Ok(());
         }
-        let room = bytes.len() as u64 + parts.len() as u64 * PART_BYTES;
         self.build_large(key, from.kind, from.deadline, room, |owner, large| {
             let mut rest = &bytes[..];
-            for some in parts.chunks(PREFETCHED) {
-                let mut left = rest;
-                owner.prefetch_parts(large, some.iter().map(|&(name, value, ..)| cut(&mut left, name, value).0));
-                for &(name, value, kind, deadline) in some {
-                    let (name, value) = cut(&mut rest, name, value);
-                    match kind {
-                        Kind::ListChunk => _ = owner.put(&part_key(large.slot, large.id, name), kind, value, deadline)?,
-                        _ => owner.put_part(large, name, value, deadline)?,
-                    }
-                }
+            for &(name, value, is_chunk, deadline) in &parts {
+                let (name, value) = cut(&mut rest, name, value);
+                owner.put_item(large, Item { name, value, deadline, is_chunk })?;
             }
             let Some(deleted) = deleted else {
                 return owner.put_root(key, large);
@@ -536,28 +427,15 @@ impl Owner {
                 if kind == Kind::List {
                     return self.list_range(&large, 0..length).map(Element::of_list).collect();
                 }
-                self.each_item(&large).filter_map(|item| self.element(item)).collect()
+                let owned = |item: Item| Element {
+                    name: item.name.to_vec(),
+                    value: item.value.to_vec(),
+                    deadline: item.deadline,
+                };
+                self.items(&large).all().filter(|item| self.is_live(item)).map(owned).collect()
             }
         }
     }
-
-    /// A part as an element; None if it has expired.
-    fn element(&self, item: Item) -> Option<Element> {
-        if !self.item_lives(item) {
-            return None;
-        }
-        Some(Element {
-            name: self.item_name(item).to_vec(),
-            value: self.item_value(item).to_vec(),
-            deadline: self.item_deadline(item),
-        })
-    }
-}
-
-/// About what an element takes in a large collection. A list has several in a part.
-pub fn bytes_within(kind: Kind, name: &[u8], value: &[u8]) -> u64 {
-    let besides = if kind == Kind::List { 2 } else { PART_BYTES };
-    (name.len() + value.len()) as u64 + besides
 }
 
 /// Cut a name and a value off from the front.

@@ -1,13 +1,12 @@
 //! Large lists: reading and changing elements by their ranks. Each part has a chunk of them (`chunk.rs`), at a position of its own (`positions.rs`).
 
 use super::chunk::{chunks, fit, fitting, join, Chunk, CHUNK_BYTES};
-use super::large::{Element, Large, PART_BYTES};
-use super::order::{Item, Order};
-use super::positions::name_of;
+use super::large::{Element, Large};
+use super::positions::{name_of, position_of};
+use super::tree::items::Item;
 use crate::owner::Owner;
 use protocol::Refused;
-use shm::layout::{Kind, Offset};
-use shm::parts::part_key;
+use shm::layout::Kind;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -26,23 +25,21 @@ type Elements<'a> = SmallVec<[&'a [u8]; 64]>;
 /// The position of a part, and what it is to have: kind and value, or nothing any more.
 type Change = (u64, Option<(Kind, Vec<u8>)>);
 
-impl Owner {
-    fn chunk(&self, item: Item) -> Chunk<'_> {
-        Chunk::of(self.meta_of(Offset(item.at())).kind_code(), self.item_value(item))
-    }
+fn chunk_of(item: Item<'_>) -> Chunk<'_> {
+    Chunk::of(item.kind_in(Kind::List) as u8, item.value)
+}
 
-    /// Elements of these ranks; `order` was called before.
+impl Owner {
+    /// Elements of these ranks.
     pub fn list_range(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        let order = self.known_order(large);
-        let (from, within) = order.seek(ranks.start);
-        let elements = order.forward(from).flat_map(|item| self.chunk(item).elements());
-        elements.skip(within).take(ranks.len())
+        let chunks = self.items(large).ranked(ranks.start);
+        let elements = chunks.flat_map(move |(first, item)| chunk_of(item).elements().skip(ranks.start.saturating_sub(first)));
+        elements.take(ranks.len())
     }
 
     /// All elements, from the last to the first.
     pub fn list_backward(&self, large: &Large) -> impl Iterator<Item = &[u8]> {
-        let order = self.known_order(large);
-        let chunks = order.backward(order.at_rank(order.len())).map(|item| self.chunk(item));
+        let chunks = self.items(large).before(self.length(large)).map(chunk_of);
         chunks.flat_map(|chunk| chunk.elements().collect::<Elements>().into_iter().rev())
     }
 
@@ -57,8 +54,8 @@ impl Owner {
     }
 
     pub(super) fn put_chunk(&mut self, large: &Large, position: u64, kind: Kind, value: &[u8]) -> Result<(), Refused> {
-        let key = part_key(large.slot, large.id, &name_of(position));
-        self.put(&key, kind, value, 0).map(|_| ())
+        let (name, is_chunk) = (&name_of(position), kind == Kind::ListChunk);
+        self.put_item(large, Item { name, value, deadline: 0, is_chunk }).map(drop)
     }
 
     /// A new list's parts.
@@ -75,14 +72,12 @@ impl Owner {
     /// Put elements to an end, one after the other; the new length.
     pub fn push_elements(&mut self, key: &[u8], large: Large, elements: &[&[u8]], end: End) -> Result<usize, Refused> {
         let most_bytes = self.chunk_bytes();
-        // Elements share a part, and its overhead, as far as they fit into one.
-        let share = |bytes: usize| bytes as u64 + PART_BYTES.div_ceil((most_bytes / (bytes + 1)).max(1) as u64);
-        self.expect_room(elements.iter().map(|element| share(element.len())).sum())?;
+        self.expect_room(elements.iter().map(|element| self.bytes_within(Kind::List, 0, element.len())).sum())?;
         let large = self.make_room(key, large, end, elements.len())?;
-        let order = self.known_order(&large);
+        let order = self.items(&large);
         let (mut rest, mut outermost) = (elements, None);
         if let Some(item) = if end == End::Left { order.first() } else { order.last() } {
-            let chunk = self.chunk(item);
+            let chunk = chunk_of(item);
             let count = fitting(chunk.bytes(), elements, most_bytes);
             if count > 0 {
                 let mut pieces: SmallVec<[Chunk; 8]> = elements[..count].iter().map(|element| Chunk::One(element)).collect();
@@ -91,7 +86,7 @@ impl Owner {
                     pieces.reverse();
                 }
                 let (kind, value) = join(&pieces);
-                outermost = Some((item.sort, kind, value.into_owned()));
+                outermost = Some((position_of(item), kind, value.into_owned()));
                 rest = &elements[count..];
             }
         }
@@ -121,17 +116,17 @@ impl Owner {
         if ranks.len() == length {
             return Ok(());
         }
-        let order = self.known_order(large);
-        let left = ranked(order, 0).take_while(|&(first, _)| first < ranks.start);
-        let right = ranked(order, ranks.end).skip_while(|&(first, _)| first < ranks.start);
+        let order = self.items(large);
+        let left = order.ranked(0).take_while(|&(first, _)| first < ranks.start);
+        let right = order.ranked(ranks.end).skip_while(|&(first, _)| first < ranks.start);
         let changes: Vec<Change> = left
             .chain(right)
             .map(|(first, item)| {
-                let number = |rank: usize| rank.saturating_sub(first).min(item.elements());
+                let number = |rank: usize| rank.saturating_sub(first).min(item.count() as usize);
                 let kept = number(ranks.start)..number(ranks.end);
                 (
-                    item.sort,
-                    (!kept.is_empty()).then(|| owned(join(&[self.chunk(item).some(kept)]))),
+                    position_of(item),
+                    (!kept.is_empty()).then(|| owned(join(&[chunk_of(item).some(kept)]))),
                 )
             })
             .collect();
@@ -146,7 +141,7 @@ impl Owner {
         for (position, chunk) in changes {
             match chunk {
                 Some((kind, value)) => self.put_chunk(large, *position, *kind, value)?,
-                None => drop(self.remove_part(large, &name_of(*position))),
+                None => _ = self.remove_part(large, &name_of(*position))?,
             }
         }
         self.put_root(key, large)
@@ -154,17 +149,15 @@ impl Owner {
 
     /// These pieces instead of what a part has, if they fit.
     fn joined(&self, item: Item, pieces: &[Chunk]) -> Option<Change> {
-        fit(pieces, self.chunk_bytes()).then(|| (item.sort, Some(owned(join(pieces)))))
+        fit(pieces, self.chunk_bytes()).then(|| (position_of(item), Some(owned(join(pieces)))))
     }
 
     /// Give the element of this rank another value.
     pub fn replace_element(&mut self, key: &[u8], large: &Large, rank: usize, value: &[u8]) -> Result<(), Refused> {
-        self.order(large);
         let joined = |owner: &Owner| {
-            let order = owner.known_order(large);
-            let (place, within) = order.seek(rank);
-            let item = order.get(place)?;
-            let chunk = owner.chunk(item);
+            let order = owner.items(large);
+            let (item, within) = order.seek(rank)?;
+            let chunk = chunk_of(item);
             let pieces = [
                 chunk.some(0..within),
                 Chunk::One(value),
@@ -185,20 +178,15 @@ impl Owner {
 
     /// Put an element before the one of this rank (their number: behind the last).
     pub fn insert_element(&mut self, key: &[u8], large: &Large, rank: usize, value: &[u8]) -> Result<(), Refused> {
-        self.order(large);
         // In the chunk of the element before it, or of that behind it.
         let joined = |owner: &Owner| {
-            let order = owner.known_order(large);
-            let before = rank
-                .checked_sub(1)
-                .map(|before| order.seek(before))
-                .map(|(place, within)| (place, within + 1));
-            [before, Some(order.seek(rank))]
+            let order = owner.items(large);
+            let before = rank.checked_sub(1).and_then(|before| order.seek(before));
+            [before.map(|(item, within)| (item, within + 1)), order.seek(rank)]
                 .into_iter()
                 .flatten()
-                .find_map(|(place, within)| {
-                    let item = order.get(place)?;
-                    let chunk = owner.chunk(item);
+                .find_map(|(item, within)| {
+                    let chunk = chunk_of(item);
                     let pieces = [chunk.some(0..within), Chunk::One(value), chunk.some(within..chunk.count())];
                     owner.joined(item, &pieces)
                 })
@@ -219,34 +207,31 @@ impl Owner {
 
     /// See to it that the element of this rank is the first of a part. The list stays as it is, so nobody is told.
     fn split_chunk(&mut self, large: &Large, rank: usize) -> Result<(), Refused> {
-        let order = self.known_order(large);
-        let (place, within) = order.seek(rank);
-        let Some(item) = order.get(place).filter(|_| within > 0) else {
+        let Some((item, within)) = self.items(large).seek(rank).filter(|&(_, within)| within > 0) else {
             return Ok(());
         };
-        let position = self.position_before(large, rank - within + item.elements())?;
+        let position = self.position_before(large, rank - within + item.count() as usize)?;
         // Perhaps it has moved.
-        let order = self.known_order(large);
-        let Some(item) = order.get(order.at_rank(rank)) else {
+        let Some((item, _)) = self.items(large).seek(rank) else {
             return Ok(());
         };
-        let chunk = self.chunk(item);
+        let (chunk, own_position) = (chunk_of(item), position_of(item));
         let halves = [chunk.some(0..within), chunk.some(within..chunk.count())].map(|half| owned(join(&[half])));
         self.grouped(|owner| {
             let [(kind, value), (other_kind, other)] = &halves;
             owner.put_chunk(large, position, *other_kind, other)?;
-            owner.put_chunk(large, item.sort, *kind, value)
+            owner.put_chunk(large, own_position, *kind, value)
         })
     }
 
     /// Remove elements that equal one, so many at most, from this end on; how many there were.
     pub fn remove_equal(&mut self, key: &[u8], large: &Large, value: &[u8], most: usize, end: End) -> Result<usize, Refused> {
         let length = self.length(large);
-        let order = self.known_order(large);
+        let order = self.items(large);
         let mut left = most;
         let mut changes: Vec<Change> = Vec::new();
         let mut visit = |item: Item| {
-            let elements: Elements = self.chunk(item).elements().collect();
+            let elements: Elements = chunk_of(item).elements().collect();
             let equal = elements.iter().filter(|&&element| element == value).count();
             let goes = equal.min(left);
             if goes > 0 {
@@ -257,14 +242,14 @@ impl Owner {
                     **element != value || !gone.contains(&(number - 1))
                 };
                 let kept: SmallVec<[Chunk; 64]> = elements.iter().filter(stays).map(|element| Chunk::One(element)).collect();
-                changes.push((item.sort, (!kept.is_empty()).then(|| owned(join(&kept)))));
+                changes.push((position_of(item), (!kept.is_empty()).then(|| owned(join(&kept)))));
                 left -= goes;
             }
             left > 0
         };
         match end {
-            End::Left => order.iter().all(&mut visit),
-            End::Right => order.backward(order.at_rank(length)).all(&mut visit),
+            End::Left => order.all().all(&mut visit),
+            End::Right => order.before(length).all(&mut visit),
         };
         let gone = most - left;
         if gone == length {
@@ -283,32 +268,22 @@ impl Owner {
 
     /// Make the part at this position one with that before it, if they leave half of it free. The list stays as it is.
     fn join_small(&mut self, large: &Large, position: u64) -> Result<(), Refused> {
-        let (place, there) = self.find_in_order(large, position, &name_of(position));
-        let order = self.known_order(large);
-        let (Some(item), Some(before)) = (order.get(place).filter(|_| there), order.backward(place).next()) else {
+        let order = self.items(large);
+        let rank = order.rank(&name_of(position));
+        let item = order.seek(rank).map(|(item, _)| item).filter(|&item| position_of(item) == position);
+        let (Some(item), Some(before)) = (item, order.before(rank).next()) else {
             return Ok(());
         };
-        let pieces = [self.chunk(before), self.chunk(item)];
+        let pieces = [chunk_of(before), chunk_of(item)];
         if !fit(&pieces, self.chunk_bytes() / 2) {
             return Ok(());
         }
-        let (kind, value) = owned(join(&pieces));
+        let ((kind, value), before) = (owned(join(&pieces)), position_of(before));
         self.grouped(|owner| {
-            owner.put_chunk(large, before.sort, kind, &value)?;
-            owner.remove_part(large, &name_of(position));
-            Ok(())
+            owner.put_chunk(large, before, kind, &value)?;
+            owner.remove_part(large, &name_of(position)).map(drop)
         })
     }
-}
-
-/// The part that has the element of this rank and those behind it, with the ranks of their first elements.
-fn ranked(order: Order<'_>, rank: usize) -> impl Iterator<Item = (usize, Item)> + '_ {
-    let (place, within) = order.seek(rank);
-    let mut next = rank - within;
-    order.forward(place).map(move |item| {
-        next += item.elements();
-        (next - item.elements(), item)
-    })
 }
 
 fn owned((kind, value): (Kind, Cow<[u8]>)) -> (Kind, Vec<u8>) {

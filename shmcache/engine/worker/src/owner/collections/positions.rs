@@ -8,6 +8,7 @@
 
 use super::large::Large;
 use super::list::End;
+use super::tree::items::Item;
 use crate::owner::Owner;
 use protocol::Refused;
 use shm::layout::Kind;
@@ -28,22 +29,26 @@ pub fn name_of(position: u64) -> [u8; 8] {
     position.to_be_bytes()
 }
 
+pub fn position_of(item: Item) -> u64 {
+    shm::tree::Format::Chunks.key(item.name, &[]).sort
+}
+
 impl Owner {
     /// The position before the first part or after the last one; None if there is no number left there.
     pub fn position_at(&mut self, large: &Large, end: End) -> Option<u64> {
-        let order = self.order(large);
+        let order = self.items(large);
         match end {
-            End::Left => order.first().map_or(Some(MIDDLE), |item| item.sort.checked_sub(STEP)),
-            End::Right => order.last().map_or(Some(MIDDLE), |item| item.sort.checked_add(STEP)),
+            End::Left => order.first().map_or(Some(MIDDLE), |item| position_of(item).checked_sub(STEP)),
+            End::Right => order.last().map_or(Some(MIDDLE), |item| position_of(item).checked_add(STEP)),
         }
     }
 
     /// True if `count` parts fit at this end.
     fn has_room(&mut self, large: &Large, end: End, count: usize) -> bool {
-        let order = self.order(large);
+        let order = self.items(large);
         let room = match end {
-            End::Left => order.first().map_or(MIDDLE, |item| item.sort),
-            End::Right => u64::MAX - order.last().map_or(MIDDLE, |item| item.sort),
+            End::Left => order.first().map_or(MIDDLE, position_of),
+            End::Right => u64::MAX - order.last().map_or(MIDDLE, position_of),
         };
         room / STEP > count as u64
     }
@@ -62,15 +67,15 @@ impl Owner {
     /// room for it.
     pub fn position_before(&mut self, large: &Large, rank: usize) -> Result<u64, Refused> {
         loop {
-            let length = self.order(large).len();
+            let length = self.length(large);
             if rank == 0 || rank >= length {
                 let end = if rank == 0 { End::Left } else { End::Right };
                 if let Some(position) = self.position_at(large, end) {
                     return Ok(position);
                 }
             }
-            let order = self.order(large);
-            let sort = |rank: usize| order.get(order.at_rank(rank)).map(|item| item.sort);
+            let order = self.items(large);
+            let sort = |rank: usize| order.seek(rank).map(|(item, _)| position_of(item));
             let before = if rank == 0 { 0 } else { sort(rank - 1).unwrap_or(0) };
             let after = sort(rank).unwrap_or(u64::MAX);
             if after - before >= 2 {
@@ -82,13 +87,13 @@ impl Owner {
 
     /// Spread the parts around this position.
     fn renumber(&mut self, large: &Large, position: u64) -> Result<(), Refused> {
-        let order = self.order(large);
+        let order = self.items(large);
         let mut moves: Vec<(u64, u64)> = Vec::new();
         for bits in FIRST_WINDOW..=64 {
             let size = 1u128 << bits;
             let low = position as u128 / size * size;
-            let from = order.first_not(|item| (item.sort as u128) < low);
-            let window = || order.forward(from).take_while(|item| (item.sort as u128) < low + size);
+            let positions = || order.ranked(order.rank(&name_of(low as u64))).map(|(_, item)| position_of(item));
+            let window = || positions().take_while(|&position| u128::from(position) < low + size);
             let count = window().count();
             if count as f64 > GROWTH.powi(bits as i32) && bits < 64 {
                 continue;
@@ -96,7 +101,7 @@ impl Owner {
             let gap = size / count.max(1) as u128;
             moves = window()
                 .enumerate()
-                .map(|(index, item)| (item.sort, (low + index as u128 * gap + gap / 2) as u64))
+                .map(|(index, old)| (old, (low + index as u128 * gap + gap / 2) as u64))
                 .filter(|(old, new)| old != new)
                 .collect();
             break;
@@ -124,9 +129,9 @@ impl Owner {
             let Some(entry) = self.part(large, &name_of(old)) else {
                 continue;
             };
-            let value = self.value(&entry).to_vec();
-            self.put_chunk(large, new, entry.meta.kind(), &value)?;
-            self.remove_part(large, &name_of(old));
+            let (kind, value) = (entry.kind_in(Kind::List), entry.value.to_vec());
+            self.put_chunk(large, new, kind, &value)?;
+            self.remove_part(large, &name_of(old))?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The parts of a stream, and the order in which they stand: its entries by their ids, then what is known of it and of its consumer groups.
+//! The parts of a stream, in the order of their names. The first tree has the entries, and the second its state and consumer groups.
 //!
 //! ```text
 //! name                                      value
@@ -12,84 +12,19 @@
 //! are little-endian 64-bit words. A stream is always a large collection, as it may be without entries.
 
 use super::large::{Element, Large};
-use super::order::Item;
 use crate::owner::Owner;
 use protocol::Refused;
+pub use reads::streams::ids::StreamId;
+use reads::streams::ids::{entry_name, ENTRY, ID_BYTES};
 use shm::compact::Builder;
 use std::ops::Range;
 
-const ENTRY: u8 = 0;
 /// Name of the part that every stream has.
 pub const STATE: &[u8] = &[1];
 const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
-const ID_BYTES: usize = 16;
-/// All that are no entries are sorted by this, then by their names.
-const BESIDES: u64 = 1 << 63;
 const UNKNOWN: u64 = u64::MAX;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct StreamId {
-    pub ms: u64,
-    pub seq: u64,
-}
-
-impl StreamId {
-    pub const MAX: StreamId = StreamId {
-        ms: u64::MAX,
-        seq: u64::MAX,
-    };
-
-    pub fn next(self) -> Option<StreamId> {
-        match self.seq.checked_add(1) {
-            Some(seq) => Some(StreamId { seq, ..self }),
-            None => self.ms.checked_add(1).map(|ms| StreamId { ms, seq: 0 }),
-        }
-    }
-
-    pub fn previous(self) -> Option<StreamId> {
-        match self.seq.checked_sub(1) {
-            Some(seq) => Some(StreamId { seq, ..self }),
-            None => self.ms.checked_sub(1).map(|ms| StreamId { ms, seq: u64::MAX }),
-        }
-    }
-
-    fn to_bytes(self) -> [u8; ID_BYTES] {
-        ((self.ms as u128) << 64 | self.seq as u128).to_be_bytes()
-    }
-
-    /// The id that ends a name.
-    fn at_end_of(name: &[u8]) -> StreamId {
-        let bytes = name.last_chunk::<ID_BYTES>().copied().unwrap_or_default();
-        let both = u128::from_be_bytes(bytes);
-        StreamId {
-            ms: (both >> 64) as u64,
-            seq: both as u64,
-        }
-    }
-}
-
-impl std::fmt::Display for StreamId {
-    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
-        write!(f, "{}-{}", self.ms, self.seq)
-    }
-}
-
-/// By what a part is sorted, before its name.
-pub fn sort_of_name(name: &[u8]) -> u64 {
-    match name.first() {
-        // Half of the milliseconds: the other half of the numbers is for what is no entry.
-        Some(&ENTRY) => StreamId::at_end_of(name).ms >> 1,
-        _ => BESIDES,
-    }
-}
-
-fn entry_name(id: StreamId) -> [u8; 1 + ID_BYTES] {
-    let mut name = [ENTRY; 1 + ID_BYTES];
-    name[1..].copy_from_slice(&id.to_bytes());
-    name
-}
 
 fn group_name(group: &[u8]) -> Vec<u8> {
     [&[GROUP], group].concat()
@@ -286,80 +221,87 @@ impl Owner {
     }
 
     pub fn stream_state(&self, large: &Large) -> State {
-        State::of_value(self.part_value(large, STATE).unwrap_or_default())
+        State::of_value(self.group_item(large, STATE).unwrap_or_default())
     }
 
     pub fn put_stream_state(&mut self, large: &Large, state: State) -> Result<(), Refused> {
-        self.put_part(large, STATE, &state.to_value(), 0)
+        self.put_part(large, STATE, &state.to_value(), 0).map(drop)
     }
 
     // ------------------------------------------------------------ entries
 
-    /// Ranks of the parts from one name on, up to another one.
-    fn ranks_between(&mut self, large: &Large, from: &[u8], before: &[u8]) -> Range<usize> {
-        self.order(large);
-        let rank = |name: &[u8]| {
-            let (position, _) = self.find_in_order(large, sort_of_name(name), name);
-            self.known_order(large).rank(position)
-        };
-        let start = rank(from);
-        start..rank(before).max(start)
+    /// Ranks in the second tree, from one name on up to another one.
+    fn ranks_between(&self, large: &Large, from: &[u8], before: &[u8]) -> Range<usize> {
+        let items = self.items_in(large, 1);
+        let start = items.rank(from);
+        start..items.rank(before).max(start)
+    }
+
+    /// A value of the second tree.
+    fn group_item(&self, large: &Large, name: &[u8]) -> Option<&[u8]> {
+        self.stored_part(large, name).map(|item| item.value)
     }
 
     /// Ranks of the entries with these ids and those between them.
-    pub fn entry_ranks(&mut self, large: &Large, from: StreamId, to: StreamId) -> Range<usize> {
-        match to.next() {
-            Some(next) => self.ranks_between(large, &entry_name(from), &entry_name(next)),
-            None => self.ranks_between(large, &entry_name(from), STATE),
+    pub fn entry_ranks(&self, large: &Large, from: StreamId, to: StreamId) -> Range<usize> {
+        let entries = self.items(large);
+        let start = entries.rank(&entry_name(from));
+        start..to.next().map_or(entries.count(), |next| entries.rank(&entry_name(next))).max(start)
+    }
+
+    pub fn entry_count(&self, large: &Large) -> usize {
+        self.length(large)
+    }
+
+    /// Visit the entries of these ranks, until `visit` returns false.
+    pub fn each_entry(&self, large: &Large, ranks: Range<usize>, mut visit: impl FnMut(StreamId, &[u8]) -> bool) {
+        let mut left = ranks.len();
+        if left > 0 {
+            self.items(large).each(ranks.start, |entry, _| {
+                left -= 1;
+                visit(StreamId::at_end_of(entry.name), entry.value) && left > 0
+            });
         }
     }
 
-    pub fn entry_count(&mut self, large: &Large) -> usize {
-        self.entry_ranks(large, StreamId::default(), StreamId::MAX).end
-    }
-
-    /// The id of a part that is an entry.
-    pub fn entry_id(&self, item: Item) -> StreamId {
-        StreamId::at_end_of(self.item_name(item))
-    }
-
-    /// The entry of this rank, which must be below `entry_count`.
     pub fn entry_at(&self, large: &Large, rank: usize) -> Option<StreamId> {
-        let order = self.known_order(large);
-        order.get(order.at_rank(rank)).map(|item| self.entry_id(item))
+        let mut found = None;
+        self.each_entry(large, rank..rank.saturating_add(1), |id, _| found.replace(id).is_none());
+        found
     }
 
-    pub fn stream_entry(&self, large: &Large, id: StreamId) -> Option<&[u8]> {
-        self.part_value(large, &entry_name(id))
+    pub fn stream_entry(&self, large: &Large, id: StreamId) -> Option<Vec<u8>> {
+        let head = self.head(large.collection(), large.kind);
+        self.with_trees(head, |trees| trees.get(&entry_name(id), |entry| entry.value.to_vec()))
     }
 
     pub fn put_entry_of(&mut self, large: &Large, id: StreamId, value: &[u8]) -> Result<(), Refused> {
-        self.put_part(large, &entry_name(id), value, 0)
+        self.put_part(large, &entry_name(id), value, 0).map(drop)
     }
 
     /// False if there is none.
-    pub fn remove_entry(&mut self, large: &Large, id: StreamId) -> bool {
+    pub fn remove_entry(&mut self, large: &Large, id: StreamId) -> Result<bool, Refused> {
         self.remove_part(large, &entry_name(id))
     }
 
     // ------------------------------------------------------------ groups
 
     pub fn group(&self, large: &Large, name: &[u8]) -> Option<Group> {
-        self.part_value(large, &group_name(name)).map(Group::of_value)
+        self.group_item(large, &group_name(name)).map(Group::of_value)
     }
 
     pub fn put_group(&mut self, large: &Large, name: &[u8], group: Group) -> Result<(), Refused> {
-        self.put_part(large, &group_name(name), &group.to_value(), 0)
+        self.put_part(large, &group_name(name), &group.to_value(), 0).map(drop)
     }
 
     /// With its consumers and what is pending.
-    pub fn remove_group(&mut self, large: &Large, name: &[u8]) {
+    pub fn remove_group(&mut self, large: &Large, name: &[u8]) -> Result<(), Refused> {
         for sort in [CONSUMER, PENDING] {
             for part in self.names(large, &prefix_of(sort, name)) {
-                self.remove_part(large, &part);
+                self.remove_part(large, &part)?;
             }
         }
-        self.remove_part(large, &group_name(name));
+        self.remove_part(large, &group_name(name)).map(drop)
     }
 
     /// Names of all groups, in order.
@@ -371,20 +313,20 @@ impl Owner {
     /// Names of the parts that begin with this.
     fn names(&mut self, large: &Large, prefix: &[u8]) -> Vec<Vec<u8>> {
         let ranks = self.ranks_between(large, prefix, &behind(prefix.to_vec()));
-        let items = self.known_order(large).range(ranks);
-        items.map(|item| self.item_name(item).to_vec()).collect()
+        let items = self.items_in(large, 1).range(ranks);
+        items.map(|item| item.name.to_vec()).collect()
     }
 
     pub fn consumer(&self, large: &Large, group: &[u8], name: &[u8]) -> Option<Consumer> {
-        self.part_value(large, &Part::Consumer(group, name).name())
+        self.group_item(large, &Part::Consumer(group, name).name())
             .map(Consumer::of_value)
     }
 
     pub fn put_consumer(&mut self, large: &Large, group: &[u8], name: &[u8], consumer: Consumer) -> Result<(), Refused> {
-        self.put_part(large, &Part::Consumer(group, name).name(), &consumer.to_value(), 0)
+        self.put_part(large, &Part::Consumer(group, name).name(), &consumer.to_value(), 0).map(drop)
     }
 
-    pub fn remove_consumer(&mut self, large: &Large, group: &[u8], name: &[u8]) -> bool {
+    pub fn remove_consumer(&mut self, large: &Large, group: &[u8], name: &[u8]) -> Result<bool, Refused> {
         self.remove_part(large, &Part::Consumer(group, name).name())
     }
 
@@ -403,15 +345,15 @@ impl Owner {
     // ------------------------------------------------------------ what is pending
 
     pub fn pending(&self, large: &Large, group: &[u8], id: StreamId) -> Option<Pending> {
-        let value = self.part_value(large, &pending_name(group, id))?;
+        let value = self.group_item(large, &pending_name(group, id))?;
         Some(Pending::of_value(id, value))
     }
 
     pub fn put_pending(&mut self, large: &Large, group: &[u8], pending: &Pending) -> Result<(), Refused> {
-        self.put_part(large, &pending_name(group, pending.id), &pending.to_value(), 0)
+        self.put_part(large, &pending_name(group, pending.id), &pending.to_value(), 0).map(drop)
     }
 
-    pub fn remove_pending(&mut self, large: &Large, group: &[u8], id: StreamId) -> bool {
+    pub fn remove_pending(&mut self, large: &Large, group: &[u8], id: StreamId) -> Result<bool, Refused> {
         self.remove_part(large, &pending_name(group, id))
     }
 
@@ -426,8 +368,8 @@ impl Owner {
 
     /// What is pending, by ranks.
     pub fn pendings(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = Pending> + '_ {
-        let items = self.known_order(large).range(ranks);
-        items.map(|item| Pending::of_value(StreamId::at_end_of(self.item_name(item)), self.item_value(item)))
+        let items = self.items_in(large, 1).range(ranks);
+        items.map(|item| Pending::of_value(StreamId::at_end_of(item.name), item.value))
     }
 }
 
@@ -451,11 +393,6 @@ mod tests {
             id(u64::MAX, 0),
             StreamId::MAX,
         ];
-        let place = |name: &[u8]| (sort_of_name(name), name.to_vec());
-        assert!(ids
-            .windows(2)
-            .all(|two| place(&entry_name(two[0])) < place(&entry_name(two[1]))));
-        assert!(place(&entry_name(StreamId::MAX)) < place(STATE) && place(STATE) < place(&group_name(b"")));
         assert!(ids
             .windows(2)
             .all(|two| pending_name(b"g", two[0]) < pending_name(b"g", two[1])));

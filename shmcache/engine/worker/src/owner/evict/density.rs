@@ -242,16 +242,16 @@ impl Owner {
         } else {
             None
         };
-        let subkeys = root.map_or(0, |id| self.collections.order(id).len() as u64);
+        let tree_bytes = root.map_or(0, |id| self.tree_bytes(id));
         let mean_bytes = || self.heap.used_bytes() / (self.tally.keys + self.tally.parts).max(1);
         // A mark counts one hit a tick, however many there are. That would never pay for a large entry, so one that
         // is in use counts at most as an average one.
         let (age, uses) = (density_mark::age(mark), density_mark::uses(mark));
-        let is_in_use = age <= IN_USE_AGE_MAX && (subkeys > 0 || uses > 1);
-        let bytes = match subkeys {
-            _ if is_in_use => own_bytes.min(mean_bytes()),
-            0 => own_bytes,
-            _ => own_bytes + subkeys * mean_bytes(),
+        let is_in_use = age <= IN_USE_AGE_MAX && (tree_bytes > 0 || uses > 1);
+        let bytes = if is_in_use {
+            own_bytes.min(mean_bytes())
+        } else {
+            own_bytes + tree_bytes
         };
         let cost = bytes as f32 * self.evictor.density.ranks.ticks_per_hit(density_mark::index(mark));
         (age.min(IDLE_AGE) as u64) << u32::BITS | u64::from(cost.to_bits())

@@ -185,10 +185,6 @@ impl Owner {
     }
 
     fn evict(&mut self, found: &Found) {
-        if self.is_large_root(found) && !self.in_group() {
-            // Subkeys that the walk after an attach has not found could not be freed. An error is told by `tick`.
-            let _ = self.find_parts();
-        }
         self.note_age(&Entry::from(*found));
         self.review_loaded_at_eviction();
         if self.evictor.mode == MARK_DENSITY {

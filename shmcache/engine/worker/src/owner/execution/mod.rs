@@ -20,7 +20,6 @@ pub(super) struct Execution {
     reply_room: ReplyRoom,
     needed: needed::Needed,
     operands: operands::Operands,
-    lately: prefetching::Lately,
 }
 
 impl Owner {
@@ -86,7 +85,7 @@ impl Owner {
         self.execution.gathers = gathers;
     }
 
-    /// Whether a group is being linked. The orders of collections have its changes already.
+    /// Whether a group is being linked.
     #[inline]
     pub(super) fn is_committing(&self) -> bool {
         self.execution.is_committing

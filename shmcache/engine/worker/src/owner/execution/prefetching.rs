@@ -2,33 +2,14 @@
 //! all else that a small command does; asked for together they come together. Nothing here is ever wrong, only useless.
 
 use crate::index::PREFETCHED;
-use crate::owner::collections::large::Large;
 use crate::owner::Owner;
-use shm::layout::{tag_of, Kind, WORD};
-use shm::parts::{part_key, MAX_NAME_BYTES};
+use shm::layout::{tag_of, WORD};
 use smallvec::SmallVec;
 
 /// The first arguments of a command, its name among them; empty where there are none.
 pub type Head<'a> = [&'a [u8]; 4];
 
-/// The large collection that a command worked on last: the next ones often work on it, too.
-#[derive(Default)]
-pub struct Lately {
-    key: SmallVec<[u8; 32]>,
-    large: Option<Large>,
-}
-
 impl Owner {
-    #[inline]
-    pub(in crate::owner) fn note_large(&mut self, key: &[u8], large: &Large) {
-        if self.execution.lately.large.is_none_or(|known| known.collection() != large.collection()) {
-            self.execution.lately = Lately {
-                key: SmallVec::from_slice(key),
-                large: Some(*large),
-            };
-        }
-    }
-
     /// These keys will be looked for.
     #[inline]
     pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
@@ -43,31 +24,19 @@ impl Owner {
         }
     }
 
-    /// Parts of these names will be looked for, or made.
-    #[inline]
-    pub fn prefetch_parts<'a>(&self, large: &Large, names: impl ExactSizeIterator<Item = &'a [u8]>) {
-        if names.len() < 2 {
-            return;
-        }
-        self.prefetch_hashes(
-            names
-                .filter(|name| name.len() <= MAX_NAME_BYTES)
-                .map(|name| self.index.hash(&part_key(large.slot, large.id, name)))
-                .collect(),
-        );
-    }
-
     /// These commands come next, PREFETCHED at most.
     #[inline]
     pub fn prefetch_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
         let mut sets = SmallVec::<[(u64, usize); PREFETCHED]>::new();
-        let hashes = commands.filter_map(|head| match &self.execution.lately.large {
-            Some(large) if head[1] == &self.execution.lately.key[..] => self.part_hash(large, &head),
+        let hashes = commands.map(|head| match head[0] {
             // EVAL and FCALL have their first key behind the script and a number.
-            _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
-            _ if head[0] == b"SET" => Some(self.index.hash(head[1])).inspect(|&hash| sets.push((hash, head[1].len() + head[2].len()))),
+            [b'E', b'V', ..] | [b'F', b'C', ..] => self.index.hash(head[3]),
+            b"SET" => {
+                sets.push((self.index.hash(head[1]), head[1].len() + head[2].len()));
+                sets[sets.len() - 1].0
+            }
             // Nearly always a command's first argument is its key.
-            _ => Some(self.index.hash(head[1])),
+            _ => self.index.hash(head[1]),
         });
         self.prefetch_hashes(hashes.collect());
         sets.iter().for_each(|&(hash, _)| self.evictor.prefetch_key(hash));
@@ -91,17 +60,6 @@ impl Owner {
         self.index.prefetch_hashes(&self.map, &hashes);
         for &hash in &hashes {
             self.hints.prefetch(self.index.marks_of(hash));
-        }
-    }
-
-    /// Of the part that a command on this collection is about.
-    fn part_hash(&self, large: &Large, [_, _, second, third]: &Head) -> Option<u64> {
-        let hash = |part: &[u8]| (part.len() <= MAX_NAME_BYTES).then(|| self.index.hash(&part_key(large.slot, large.id, part)));
-        match large.kind {
-            Kind::Zset => hash(third),
-            // The ends of a list lie at hand.
-            Kind::List => None,
-            _ => hash(second),
         }
     }
 }

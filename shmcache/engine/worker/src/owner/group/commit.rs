@@ -14,9 +14,11 @@ use shm::log::annex::MAX_GROUP_BYTES;
 use shm::log::mark::Mark;
 use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
 use shm::log::sweep::Sweep;
-use shm::log::{splice, Body};
+use shm::log::{splice, Body, Effect};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+
+const ANY_SUBKEY: [u8; shm::parts::NAME_AT] = *b"\xffP\0\xff          ";
 
 impl Owner {
     /// Make the open group's writes real, all or none.
@@ -33,6 +35,8 @@ impl Owner {
             self.note_sweep(group.sweep.as_deref());
             self.publish_libraries();
             self.link_writes(group.listed(), Some(&group));
+        } else {
+            self.end_drafts(false);
         }
         self.close_group(group);
         Ok(())
@@ -46,6 +50,7 @@ impl Owner {
 
     /// The end of a committed group: free the entries that it has not linked.
     pub(in crate::owner) fn close_group(&mut self, mut group: Group) {
+        self.end_drafts(true);
         self.end_script_effects(true);
         self.end_group_operands();
         self.release_reserved();
@@ -68,7 +73,7 @@ impl Owner {
     }
 
     pub(super) fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        self.stage_writes(writes.iter().copied(), &Drafts::default(), &[]);
+        self.stage_writes(writes.iter().copied(), &[], &Drafts::default(), &[]);
         self.log.commit();
         pass(FailPoint::GroupLogged);
         self.link_writes(writes.iter().copied(), None);
@@ -91,24 +96,17 @@ impl Owner {
         if !self.has_writes() {
             return Ok(());
         }
-        self.reserve(
-            writes.iter().filter(|write| write.pending.own_entry().is_some()).count(),
-            Owner::group_bytes,
-        )
+        let entries = writes.iter().filter(|write| write.pending.own_entry().is_some()).count();
+        self.reserve_heads()?;
+        let (heads, credit) = (self.collections.drafts.head_count(), self.collections.drafts.replaced_bytes);
+        self.with_credit(credit, |owner| owner.reserve(entries + heads, Owner::group_bytes))
     }
 
     /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
     pub(in crate::owner) fn stage_group(&mut self, group: &mut Group) -> bool {
         let overlay = &group.overlay;
         for coming in overlay.writes.chunks(PREFETCHED).filter(|coming| coming.len() > 1) {
-            // A replaced field has just been looked up.
-            self.prefetch_hashes(
-                coming
-                    .iter()
-                    .filter(|write| !write.pending.keeps_order)
-                    .map(|write| write.hash)
-                    .collect(),
-            );
+            self.prefetch_hashes(coming.iter().map(|write| write.hash).collect());
         }
         let changes = |&at: &usize| {
             let (key, write) = (overlay.key(at), &overlay.writes[at]);
@@ -130,11 +128,24 @@ impl Owner {
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
-        let has_changes = !group.listed.is_empty() || self.libraries.is_changed();
+        let elements = &self.collections.drafts.writes.writes;
+        let is_needed = |&at: &usize| {
+            let write = &elements[at].pending;
+            write.effect == Effect::Set || write.has_existed || self.keeps_tombstones()
+        };
+        group.listed_elements = (0..elements.len()).filter(is_needed).collect();
+        group.listed_elements.sort_by_key(|&at| elements[at].pending.origin);
+        let has_records = !group.listed.is_empty() || !group.listed_elements.is_empty();
+        let has_changes = has_records || self.libraries.is_changed();
         self.stage_mark(group.mark.as_ref(), has_changes || group.sweep.is_some());
         self.stage_sweep(group.sweep.as_deref(), has_changes);
-        self.stage_libraries(!group.listed.is_empty());
-        self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
+        self.stage_libraries(has_records);
+        self.stage_writes(
+            group.listed(),
+            &group.listed_elements,
+            &group.drafts,
+            &group.notices.sorted_with(&unlisted),
+        );
         group.mark.is_some() || group.sweep.is_some() || has_changes
     }
 
@@ -157,6 +168,7 @@ impl Owner {
     fn stage_writes<'a>(
         &mut self,
         writes: impl ExactSizeIterator<Item = Listed<'a>> + Clone,
+        mut elements: &[usize],
         drafts: &Drafts,
         notices: &[&Notice],
     ) {
@@ -169,16 +181,18 @@ impl Owner {
         let mut logged = BTreeMap::<&[u8], Offset>::new();
         for (index, (key, pending)) in writes.enumerate() {
             while let Some(notice) = notices.next_if(|notice| notice.origin < pending.origin) {
+                self.stage_elements(&mut elements, Some(notice.origin));
                 self.stage_notice(notice);
             }
-            let more = index + 1 < count;
+            self.stage_elements(&mut elements, Some(pending.origin));
+            let more = index + 1 < count || !elements.is_empty();
             self.set_event(pending.event);
             let previous = logged.remove(key);
             match pending.offset {
                 Some(_) if pending.is_change() => self.stage_drafted(drafts, key, &pending, more),
                 Some(offset) => {
                     let meta = self.map.meta(offset);
-                    let existed = meta.is_part() || self.existed_before(key, &pending);
+                    let existed = self.existed_before(key, &pending);
                     let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
                     // For a longer value, the log has reserved only the room of a reference.
                     let bytes = meta.value_bytes() as usize;
@@ -208,7 +222,40 @@ impl Owner {
             }
             self.log.spill();
         }
+        self.stage_elements(&mut elements, None);
         self.set_event(event);
+    }
+
+    /// Encode the records of the first `elements`, up to the origin of the record that follows them. None: all, and the group ends.
+    #[inline]
+    fn stage_elements(&mut self, elements: &mut &[usize], until: Option<Origin>) {
+        let mut buffer = SmallVec::new();
+        while let Some((&at, rest)) = elements.split_first() {
+            if until.is_some_and(|until| self.collections.drafts.writes.writes[at].pending.origin > until) {
+                break;
+            }
+            *elements = rest;
+            self.stage_drafted_element(at, until.is_some() || !rest.is_empty(), &mut buffer);
+            self.log.spill();
+        }
+    }
+
+    /// Commit the drafted trees, and link the group's writes.
+    pub(in crate::owner) fn link_group(&mut self, group: &Group) {
+        self.set_committing(true);
+        self.link_heads();
+        self.link_drafts(group);
+        self.link_all(group.listed());
+        // These come last, because no overflow buckets are reserved for them.
+        for &at in group
+            .listed_elements
+            .iter()
+            .take(if self.keeps_tombstones() { usize::MAX } else { 0 })
+        {
+            let writes = &self.collections.drafts.writes;
+            let (key, write) = (writes.key(at).to_vec(), writes.writes[at].pending);
+            self.settle_tombstone(&key, &write);
+        }
     }
 
     /// Link what the log has.
@@ -216,24 +263,29 @@ impl Owner {
         if group.is_some_and(|group| group.sweep.is_some()) {
             self.set_intents(Intents::ALL);
         }
-        self.together(writes.clone().map(|(key, _)| key), |owner| {
-            group.into_iter().for_each(|group| owner.link_drafts(group));
-            owner.link_all(writes);
+        // To `together`, each head counts as one element.
+        let heads = group.map_or(0, |_| self.collections.drafts.head_count().min(2));
+        let keys = writes
+            .clone()
+            .map(|(key, _)| key)
+            .chain(std::iter::repeat_n(&ANY_SUBKEY[..], heads));
+        self.together(keys, |owner| match group {
+            Some(group) => owner.link_group(group),
+            None => owner.link_all(writes),
         });
         self.applied();
     }
 
-    pub(in crate::owner) fn link_all<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>>) {
+    fn link_all<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>>) {
         self.set_committing(true);
         for (key, pending) in writes.filter(|(_, pending)| !pending.is_change()) {
             match pending.offset {
                 Some(offset) => {
                     let place = self.reserved_place_for(key);
-                    let kind = if pending.keeps_order { Kind::HashPart } else { Kind::String };
-                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, kind, offset)) {
-                        if pending.keeps_order {
-                            self.collections.reorder(&self.map, None, Some(offset.0), self.now_ms);
-                        }
+                    if !place
+                        .1
+                        .is_some_and(|old| self.commit_over(&old.into(), key, Kind::String, offset))
+                    {
                         self.link(place, key, offset);
                     }
                 }
@@ -254,7 +306,7 @@ impl Owner {
 
     /// As `place_for`, without making room.
     #[inline]
-    fn reserved_place_for(&mut self, key: &[u8]) -> (Place, Option<Found>) {
+    pub(in crate::owner) fn reserved_place_for(&mut self, key: &[u8]) -> (Place, Option<Found>) {
         self.heap.reserved_buckets = self.heap.reserved_buckets.saturating_sub(1);
         let hash = self.index.hash(key);
         if let Some(found) = self.index.find(&self.map, hash, key) {
@@ -288,7 +340,7 @@ impl Owner {
         let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
         let value_bytes = |offset: Offset| self.map.meta(offset).value_bytes() as usize;
         let bytes = writes.map(|write| record_bytes(write.key_bytes as usize, write.pending.own_entry().map_or(0, value_bytes)));
-        bytes.sum::<u64>() > MAX_GROUP_BYTES
+        bytes.sum::<u64>() + self.element_bytes(usize::MAX) > MAX_GROUP_BYTES
     }
 
     /// What the open group takes in the log.
@@ -303,8 +355,24 @@ impl Owner {
             .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(Mark::record_bytes))
             .chain(group.sweep.iter().map(|_| Sweep::RECORD_BYTES_MAX))
-            .chain([group.notices.bytes, self.libraries.bytes()])
+            .chain([
+                group.notices.bytes,
+                self.libraries.bytes(),
+                self.element_bytes(self.log.max_value_bytes()),
+            ])
             .sum()
+    }
+
+    /// What the records of the open group's elements take, if longer values than this are references.
+    fn element_bytes(&self, value_bytes_max: usize) -> u64 {
+        let bytes = self.collections.drafts.writes.writes.iter().map(|write| {
+            let value_bytes = write.pending.value_bytes as usize;
+            record_bytes(
+                write.key_bytes as usize,
+                if value_bytes <= value_bytes_max { value_bytes } else { 16 },
+            )
+        });
+        bytes.sum()
     }
 
     pub(super) fn logged_bytes(&self, offset: Offset) -> usize {

@@ -1,5 +1,6 @@
 //! Owning regions that a former owner left, however it ended.
 
+mod conversion;
 pub(super) mod rebuild;
 mod redo;
 mod short_headers;
@@ -53,7 +54,7 @@ impl Owner {
         let hints_fd = hints;
         let mut hints = Hints::attach(hints_fd, bytes - map.load(header::INDEX_BASE)).map_err(OwnError::Layout)?;
         hints.own(hints_fd)?;
-        hints.restore_header(if map.load(header::STAMP_BASE) == 0 { LAYOUT_VERSION } else { SHORT_LAYOUT_VERSION });
+        hints.restore_header();
         let log_map = map_log(log).map_err(|error| match error {
             TailError::Io(error) => OwnError::Io(error),
             other => OwnError::Layout(format!("the log: {other:?}")),
@@ -72,7 +73,7 @@ impl Owner {
         }
         let resolved = prepared::resolve(&mut map, &log_map, commit);
         let redo = redo_records(&map, &log_map)?;
-        for bucket in mended {
+        for &bucket in &mended {
             recovery.repaired_buckets += 1;
             if !overwrite::may_be_torn(&map, &index, bucket, &redo) {
                 index.end_change(&mut map, bucket);
@@ -98,6 +99,7 @@ impl Owner {
         }
         // Redoing needs no more memory than the limit had granted, but must not evict before all of it is done.
         owner.walk = Some(Walk::default());
+        owner.collections.may_have_stale = true;
         owner.note_loaded_data();
         (owner.heap.page_limit, owner.heap.page_bound) = (u64::MAX, u64::MAX);
         // Of what was linked in part readers are to see nothing before all of it is.
@@ -108,9 +110,17 @@ impl Owner {
             owner.without_limit(|owner| owner.redo(&record))?;
             owner.recovery.redone_records += 1;
         }
+        for bucket in mended.into_iter().filter(|&bucket| bucket < owner.index.state.buckets()).collect::<Vec<_>>() {
+            if owner.map.load(owner.index.bucket_at(bucket)) & 1 == 1 {
+                owner.index.end_change(&mut owner.map, bucket);
+            }
+        }
         owner.limit_pages();
         owner.note_attached();
         owner.applied();
+        if !owner.has_trees() {
+            owner.convert_collections()?;
+        }
         owner.set_intents(owner.unfinished_sweep().map_or_else(Intents::default, |_| Intents::ALL));
         owner.publish_gauges();
         owner.recovery.keys = owner.tally.keys;

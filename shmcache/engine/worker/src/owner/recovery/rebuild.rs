@@ -10,22 +10,18 @@ use shm::layout::chain::MAX_CHAIN;
 use shm::layout::*;
 use smallvec::SmallVec;
 
-/// Buckets walked between two looks at the clock. Few: parts of a large collection cost some microseconds each, as they are put in its order.
+/// Buckets walked between two looks at the clock.
 pub const SLICE_BUCKETS: u64 = 32;
 
 /// So many buckets before its turn an entry is fetched into the processor's cache.
 const BUCKETS_AHEAD: u64 = 4;
 
-/// `find_parts` reads the entries of so many parts together.
-const LEARNED_PARTS: usize = 4096;
 
 /// How far the walk is. Buckets below `next_bucket` are counted here, and what happens to them later is added and subtracted.
 #[derive(Default)]
 pub struct Walk {
     pub next_bucket: u64,
     tally: Tally,
-    /// `find_parts` was here: the orders of all collections are known, and are kept up to date wherever the walk is.
-    pub knows_parts: bool,
 }
 
 /// Add a key to its database's counts, or subtract it.
@@ -50,7 +46,7 @@ impl Owner {
 
     /// Walk some buckets on. True if there are more. An error says how the region contradicts itself.
     pub fn walk_slice(&mut self, buckets: u64) -> Result<bool, String> {
-        let Some(Walk { next_bucket, mut tally, .. }) = self.walk else {
+        let Some(Walk { next_bucket, mut tally }) = self.walk else {
             return Ok(false);
         };
         let all = self.index.state.buckets();
@@ -64,13 +60,10 @@ impl Owner {
             if end == all {
                 self.tally = tally;
                 self.walk = None;
+                self.see_unlinked_pages();
                 self.heap.become_sure(&mut self.map);
-                self.note_attached();
-                if self.is_active_active() {
-                    self.resume_deletions();
-                } else if !self.is_replica() {
-                    // What a kill left of collections that were being made or freed.
-                    self.condemn_rootless_soon();
+                if self.has_trees() {
+                    self.review_walked_collections();
                 }
                 self.publish_gauges();
             }
@@ -83,39 +76,9 @@ impl Owner {
         Ok(())
     }
 
-    /// Finish the walk for a decision that needs all roots and parts. False if the region is corrupt, which `tick` reports.
+    /// Finish the walk for a decision that needs all roots and heads. False if the region is corrupt, which `tick` reports.
     pub(in crate::owner) fn learn_collections(&mut self) -> bool {
-        // The walk would put the parts in order one by one, which takes several times as long.
-        self.find_parts().and_then(|()| self.finish_walk()).is_ok()
-    }
-
-    pub(in crate::owner) fn knows_parts(&self) -> bool {
-        self.walk.as_ref().is_none_or(|walk| walk.knows_parts)
-    }
-
-    /// Learn the orders of all collections without waiting for the walk: the index alone says what is a part, and is a small share of the data.
-    pub fn find_parts(&mut self) -> Result<(), String> {
-        if self.knows_parts() {
-            return Ok(());
-        }
-        if self.map.load(header::PARTS_MARKED) == 0 {
-            return self.finish_walk();
-        }
-        let (mut parts, buckets) = (Vec::new(), self.index.state.buckets());
-        let result = (0..buckets).try_for_each(|bucket| {
-            self.each_word(bucket, |word| parts.extend(word.is_part().then_some(word.offset().0)))?;
-            if parts.len() >= LEARNED_PARTS || bucket + 1 == buckets {
-                self.collections.learn(&self.map, &parts, self.now_ms);
-                parts.clear();
-            }
-            Ok::<(), String>(())
-        });
-        self.collections.sort_learned(&self.map);
-        result?;
-        if let Some(walk) = &mut self.walk {
-            walk.knows_parts = true;
-        }
-        Ok(())
+        self.finish_walk().is_ok()
     }
 
     /// Call `visit` for each word of a bucket's chain, links as well. An error says how the region contradicts itself.
@@ -161,7 +124,7 @@ impl Owner {
                 }
             }
             self.heap.see(word.offset(), || meta.entry_bytes());
-            self.collection_seen(word.offset(), meta);
+            self.collection_seen(word.offset(), meta)?;
             self.note_lock(word.offset());
         }
         Ok(())
@@ -229,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_known_before_the_walk_is_through_and_stay_so() {
+    fn large_collections_are_served_during_the_walk() {
         let regions = Regions::new();
         drop(filled(&regions));
         let mut random = Random(7);
@@ -275,7 +238,7 @@ mod tests {
         run(&mut owner, &[b"DEL", b"list", b"hash"]);
         while owner.tick(std::time::Duration::from_millis(1)).expect("a sound region") {}
         owner.verify().unwrap();
-        assert_eq!(owner.tally.parts, 3_000, "those of the sorted set");
+        assert_eq!(owner.tally.parts, 1, "the head of the sorted set");
     }
 
     #[test]
@@ -295,55 +258,5 @@ mod tests {
         assert!(owner.walk.is_some() && owner.index.state.buckets() > buckets);
         owner.verify().unwrap();
         assert_eq!(owner.databases[..4], [[10_000; 2], [10_000; 2], [10_000; 2], [0; 2]]);
-    }
-
-    #[test]
-    fn a_part_that_a_split_moves_ahead_of_the_walk_leaves_its_order_when_it_is_deleted() {
-        let regions = Regions::new();
-        drop(filled(&regions));
-        let mut owner = regions.attach().expect("a sound region");
-        owner.walk_slice(owner.index.state.buckets() - 1).expect("a sound region");
-        for number in 0..40_000 {
-            run(&mut owner, &[b"SET", format!("new:{number}").as_bytes(), b"v"]);
-        }
-        // As a replica deletes them: without asking for an order.
-        let mut members = Vec::new();
-        for bucket in 0..owner.index.state.buckets() {
-            owner.index.for_each(&owner.map, bucket, |_, word| {
-                if owner.meta_of(word.offset()).kind_code() == Kind::ZsetPart as u8 {
-                    members.push(owner.key_at(word.offset()).to_vec());
-                }
-            });
-        }
-        members[10..].iter().for_each(|member| assert!(owner.remove(member)));
-        assert!(!owner.knows_parts());
-        owner.finish_walk().unwrap();
-        assert_eq!(run(&mut owner, &[b"ZCARD", b"zset"]), run(&mut owner, &[b"INCRBY", b"count", b"10"]));
-        owner.verify().unwrap();
-    }
-
-    #[test]
-    fn regions_of_before_are_walked() {
-        let regions = Regions::new();
-        let mut owner = filled(&regions);
-        owner.map.store(header::PARTS_MARKED, 0);
-        for bucket in 0..owner.index.state.buckets() {
-            let mut words = Vec::new();
-            owner
-                .index
-                .for_each(&owner.map, bucket, |place, word| words.push((place.at, word.0)));
-            for (at, word) in words {
-                owner.map.store(at, word & !(1 << 47));
-            }
-        }
-        drop(owner);
-        let mut owner = regions.attach().expect("a sound region");
-        run(&mut owner, &[b"LPUSH", b"list", b"first"]);
-        assert!(owner.walk.is_none());
-        let first = run(&mut owner, &[b"LRANGE", b"list", b"0", b"1"]);
-        assert!(first.windows(5).any(|bytes| bytes == b"first"));
-        owner.verify().unwrap();
-        run(&mut owner, &[b"FLUSHALL"]);
-        assert_eq!(owner.map.load(header::PARTS_MARKED), 1, "what comes now is marked");
     }
 }

@@ -1,5 +1,6 @@
 //! After a kill, the new worker redoes the last records of its log, which the data may have completely, in part or not at all.
 
+use crate::owner::collections::replay::is_element;
 use crate::owner::head::Head;
 use crate::owner::Owner;
 use protocol::Refused;
@@ -29,6 +30,10 @@ impl Owner {
     /// After a crash, apply a record that was logged but perhaps not applied, unless the key is already as new.
     fn redo_effect(&mut self, record: &Record) -> Result<(), OwnError> {
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
+        // Before its conversion, a region has its elements in the index.
+        if is_element(record) && self.has_trees() && self.redo_element(record).map_err(refused)?.is_some() {
+            return Ok(());
+        }
         let origin = record.origin();
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
         let newer = found.is_none_or(|found| self.origin_of(&found) < origin);

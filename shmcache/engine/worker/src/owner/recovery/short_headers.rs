@@ -11,7 +11,6 @@ impl Owner {
     /// From now on this region gets short headers, under later owners too. No server process of an earlier release may still use it.
     pub fn use_short_headers(&mut self) {
         if self.map.load(header::STAMP_BASE) == 0 && self.map.bytes() <= SHORT_REGION_BYTES_MAX {
-            self.hints.restore_header(SHORT_LAYOUT_VERSION);
             self.map
                 .publish(header::STAMP_BASE, self.now_ms.saturating_sub(BASE_AGE_MS).max(1) << 16);
             self.trim_page_table();

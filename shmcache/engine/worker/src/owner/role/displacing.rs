@@ -3,12 +3,13 @@
 //! It is logged like the deletion of stale entries at the end (`stale.rs`). The sync brings every entry that the
 //! primary has, so a dropped key is missing only until its turn.
 //!
-//! A large collection loses its stale roots before its first subkey, so readers do not see it shrink. Its confirmed subkeys stay
-//! for the root that is yet to come. Subkeys under a root that is not stale go only if the system has no memory left.
+//! A large collection loses its stale roots before its head, so readers do not see it empty. A stale head
+//! under a root that is not stale goes only if the system has no memory left.
 
 use crate::owner::{ApplyError, Owner};
 use protocol::Refused;
 use shm::layout::*;
+use shm::log::Effect;
 use shm::slots::SlotSet;
 
 /// A search for stale entries visits this many buckets, unless a record is waiting for the memory.
@@ -124,6 +125,9 @@ impl Owner {
                 for word in self.words_where(search.bucket, search.slots.bytes(), Meta::is_stale) {
                     search.has_dropped |= self.drop_word(search.bucket, word, search.stage);
                 }
+                if search.stage == Stage::SubkeysOfCurrentRoots {
+                    search.has_dropped |= self.sweep_leaves(search.bucket, search.slots.bytes(), Effect::Delete, |_| true) > 0;
+                }
                 search.bucket += 1;
                 continue;
             }
@@ -143,8 +147,8 @@ impl Owner {
         let Some(found) = self.found_word(bucket, word) else {
             return false;
         };
-        if found.meta.is_part() {
-            let roots = self.collections.roots(self.part_id(found.offset)).to_vec();
+        if found.meta.is_head() {
+            let roots = self.collections.roots(self.collection_at(found.offset)).to_vec();
             let is_stale = |root: &u64| self.map.meta(Offset(*root)).is_stale();
             let (stale, current): (Vec<u64>, Vec<u64>) = roots.into_iter().partition(is_stale);
             if !current.is_empty() && stage == Stage::Keys {
@@ -157,8 +161,11 @@ impl Owner {
             }
         }
         // A root's deletion may have moved the word.
-        self.found_word(bucket, word)
+        let is_dropped = self
+            .found_word(bucket, word)
             .inspect(|found| self.erase_stale(found))
-            .is_some()
+            .is_some();
+        while self.free_garbage() {}
+        is_dropped
     }
 }

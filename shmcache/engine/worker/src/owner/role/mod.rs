@@ -71,6 +71,9 @@ impl Owner {
             return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));
         }
         self.role.node = node as u16;
+        if node == 0 {
+            self.map.store(header::ENLARGED_FOR_PEERS, 0);
+        }
         self.recall_forgotten();
         self.map.store(header::NODE, node);
         Ok(())

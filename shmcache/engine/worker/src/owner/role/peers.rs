@@ -200,15 +200,21 @@ impl Owner {
 
     /// Remove an entry that a full sync has shown to be deleted at another peer.
     pub(super) fn erase_absent(&mut self, found: &Found) {
-        let (origin, evicted) = (self.origin_after(self.origin_of(found)), self.counters.evicted);
-        self.note_forgotten(origin.stamp);
-        self.role.peer.unknown_until = self.role.peer.unknown_until.max(origin.stamp);
+        let (origin, evicted) = (self.origin_of_absence(found), self.counters.evicted);
         self.erase_as(found, Effect::Evicted, origin, false);
         self.counters.evicted = evicted;
     }
 
+    /// The origin of such a removal.
+    pub(in crate::owner) fn origin_of_absence(&mut self, found: &Found) -> Origin {
+        let origin = self.origin_after(self.origin_of(found));
+        self.note_forgotten(origin.stamp);
+        self.role.peer.unknown_until = self.role.peer.unknown_until.max(origin.stamp);
+        origin
+    }
+
     /// The smallest stamp and node that win a conflict against `version`.
-    fn origin_after(&mut self, version: Origin) -> Origin {
+    pub(in crate::owner) fn origin_after(&mut self, version: Origin) -> Origin {
         self.note_stamp(version.stamp + 1);
         Origin {
             stamp: version.stamp + 1,

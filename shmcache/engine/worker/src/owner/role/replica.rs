@@ -18,6 +18,7 @@ impl Owner {
             let stamp = self.logged_stamp();
             self.role.fence.note_promotion(stamp);
             self.role.displacing = None;
+            self.keep_stale_heads();
             self.note_loaded_data();
             self.take_over_consumers();
             self.evict_excess_gradually();

@@ -1,5 +1,6 @@
 //! How a full sync removes old data. First every entry is flagged as *stale*. Then the primary's records confirm or replace
 //! entries, and at the end those that are still stale are deleted. Meanwhile, readers are served from the old entries.
+//! A large collection is replaced as a whole from its first record on, and is not read during a sync (`syncing.rs`).
 //!
 //! The flag is a bit in the entry's header. Readers ignore it, so it changes without a new version of the bucket.
 //!
@@ -48,11 +49,15 @@ impl Owner {
             return 0;
         }
         self.begin_displacing(scope);
+        self.collections.may_have_stale = true;
         let scope = simplified(scope);
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
                 let offset = word.offset();
-                if owner.map.stamp(offset) <= owner.role.stale_to {
+                let stale_to = owner.role.stale_to;
+                if owner.flags_leaves(word) {
+                    owner.flag_leaves(offset, true, |_, origin| origin.stamp <= stale_to);
+                } else if owner.map.stamp(offset) <= stale_to {
                     owner.map.set_stale(offset, true);
                 }
             }
@@ -71,6 +76,7 @@ impl Owner {
                     deleted += 1;
                 }
             }
+            deleted += owner.sweep_leaves(bucket, scope, Effect::Delete, |_| true);
         });
         if next == 0 {
             self.collections.set_syncing(scope, false);
@@ -86,6 +92,9 @@ impl Owner {
             for word in owner.words_where(bucket, &[], Meta::is_stale) {
                 owner.map.set_stale(word.offset(), false);
             }
+            for word in owner.words_where(bucket, &[], |meta| meta.is_head() && owner.keeps_tombstones()) {
+                owner.flag_leaves(word.offset(), false, |meta, _| meta.is_stale());
+            }
         });
         if next == 0 {
             self.collections.set_syncing(&[], false);
@@ -98,7 +107,9 @@ impl Owner {
     pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
-                if seen.has(owner.origin_at(word.offset())) {
+                if owner.map.meta(word.offset()).is_head() {
+                    owner.flag_leaves(word.offset(), true, |_, origin| seen.has(origin));
+                } else if seen.has(owner.origin_at(word.offset())) {
                     owner.map.set_stale(word.offset(), true);
                 }
             }
@@ -119,9 +130,30 @@ impl Owner {
                     deleted += 1;
                 }
             }
+            deleted += owner.sweep_leaves(bucket, simplified(scope), Effect::Evicted, |origin| seen.has(origin));
         });
         self.publish_gauges();
         (next, deleted)
+    }
+
+    /// Where tombstones are kept, the elements are flagged instead of their head. Deleting them all would overrule the copies.
+    fn flags_leaves(&self, word: IndexWord) -> bool {
+        let is_packed = |origin: Origin| origin.stamp == 0;
+        self.keeps_tombstones() && self.map.meta(word.offset()).is_head() && !self.has_element(word.offset(), is_packed)
+    }
+
+    /// Delete such elements below the heads of a bucket, and return their number.
+    pub(super) fn sweep_leaves(&mut self, bucket: u64, scope: &[u8], effect: Effect, wanted: impl Fn(Origin) -> bool) -> u64 {
+        if !self.keeps_tombstones() {
+            return 0;
+        }
+        let heads = self.words_where(bucket, scope, Meta::is_head).into_iter();
+        let ids: Vec<_> = heads.map(|word| self.collection_at(word.offset())).collect();
+        let sweep = |id| {
+            self.find_head(id)
+                .map_or(0, |head| self.erase_stale_leaves(head.offset, effect, &wanted))
+        };
+        ids.into_iter().map(sweep).sum()
     }
 
     /// Whether even an older record replaces this entry: it is stale, and the shard is no active-active peer.
@@ -132,6 +164,9 @@ impl Owner {
 
     /// Delete a stale entry without a tombstone, because another peer may still send the key.
     pub(super) fn erase_stale(&mut self, found: &Found) {
+        if found.meta.is_head() {
+            return self.erase_stale_head(found);
+        }
         let origin = self.next_origin();
         self.erase_as(found, Effect::Delete, origin, false);
     }

@@ -162,7 +162,7 @@ fn run_units(owner: &mut Owner) {
 
 #[test]
 fn the_units_of_a_group_take_effect_together_and_leak_nothing() {
-    let kills = [0, 1, 3, 200, 400].map(|passages| Some(Some(passages)));
+    let kills = [0, 1, 2, 3, 7].map(|passages| Some(Some(passages)));
     for end in [None, Some(None)].into_iter().chain(kills) {
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, RING_BYTES, Policy::NoEviction);

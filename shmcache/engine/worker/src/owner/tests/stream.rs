@@ -42,7 +42,7 @@ impl Story for Streams {
             ..Stream::default()
         };
         let ranks = owner.entry_ranks(&large, StreamId::default(), StreamId::MAX);
-        let ids = owner.known_order(&large).range(ranks).map(|item| owner.entry_id(item).ms);
+        let ids = ranks.map(|rank| owner.entry_at(&large, rank).unwrap().ms);
         found.entries = ids.collect();
         for name in owner.groups(&large) {
             let ranks = owner.pending_ranks(&large, &name, StreamId::default(), StreamId::MAX);

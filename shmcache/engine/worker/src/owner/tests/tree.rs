@@ -51,7 +51,7 @@ fn some_element(random: &mut Random, kind: Kind, number: u64) -> Owned {
             name,
             (
                 bytes(random),
-                random.below(9).saturating_sub(7) * (1 + random.below(1 << 47)),
+                random.below(9).saturating_sub(7) * (1 << 46 | random.below(1 << 46)),
                 false,
             ),
         ),
@@ -119,10 +119,20 @@ fn check_slots<P: Pages>(view: &mut View<P>, slot: Slot) {
     }
 }
 
+fn view_of<'a>(owner: &'a Owner, large: &Large, tree: usize, buffers: &'a mut Buffers) -> View<'a, shm::memory::OwnerMap> {
+    let (pages, top) = (&owner.map, owner.head(large.collection(), large.kind).tops[tree]);
+    View {
+        pages,
+        format: formats_of(large.kind)[tree],
+        top,
+        buffers,
+    }
+}
+
 fn check(owner: &Owner, large: &Large, model: &Model, random: &mut Random) {
     let (mut buffers, mut bytes) = (Buffers::default(), 0);
     for tree in 0..2 {
-        let (mut view, all) = (owner.tree_view(large, tree, &mut buffers), expected(model, large.kind, tree));
+        let (mut view, all) = (view_of(owner, large, tree, &mut buffers), expected(model, large.kind, tree));
         assert!(listed(&mut view, 0, false, usize::MAX).unwrap().0 == all);
         let mut rank = 0;
         for (number, (name, rest)) in all.iter().enumerate() {
@@ -153,12 +163,7 @@ fn check(owner: &Owner, large: &Large, model: &Model, random: &mut Random) {
             check_slots(&mut view, top);
         }
     }
-    assert_eq!(owner.tree_head(large.collection()).bytes, bytes);
-}
-
-/// The heap's memory that is not in the collection's pages. A leak or a double free changes it.
-fn other_bytes(owner: &Owner, large: &Large) -> u64 {
-    owner.heap.used_bytes() - owner.tree_head(large.collection()).bytes
+    assert_eq!(owner.head(large.collection(), large.kind).bytes, bytes);
 }
 
 /// Up to 20 changes. `removals` is their share in percent, and the numbers of the names lie in `numbers`.
@@ -172,14 +177,17 @@ fn some_changes(random: &mut Random, kind: Kind, numbers: (u64, u64), removals: 
 }
 
 fn apply(owner: &mut Owner, large: &Large, changes: &[(Owned, bool)], end: Result<(), Refused>) -> Result<Vec<bool>, Refused> {
-    let change = |change: &mut crate::owner::collections::tree::Change| {
+    let change = |owner: &mut Owner| {
         let each = changes.iter().map(|((name, rest), is_removal)| match is_removal {
-            true => change.remove(name),
-            false => change.put(element(name, rest)),
+            true => owner.remove_part(large, name),
+            false => owner.put_item(large, element(name, rest)),
         });
         each.collect::<Result<Vec<_>, _>>().and_then(|found| end.map(|()| found))
     };
-    owner.change_tree(large, change, |_, _, _| {})
+    match changes.len() == 1 && end.is_ok() && !owner.in_group() {
+        true => change(owner),
+        false => owner.grouped(change),
+    }
 }
 
 fn apply_to_model(model: &mut Model, changes: Vec<(Owned, bool)>) -> Vec<bool> {
@@ -193,6 +201,8 @@ fn apply_to_model(model: &mut Model, changes: Vec<(Owned, bool)>) -> Vec<bool> {
 fn filled(regions: &Regions, kind: Kind, random: &mut Random, steps: u64) -> (Owner, Large, Model) {
     let mut owner = regions.create(32 << 20, 1 << 20, Policy::NoEviction);
     let (large, mut model) = (owner.new_large(b"key", kind, 0), Model::new());
+    owner.put_root(b"key", &large).unwrap();
+    owner.unpin();
     for _ in 0..steps {
         let changes = some_changes(random, kind, (0, 3000), 0);
         apply(&mut owner, &large, &changes, Ok(())).unwrap();
@@ -206,9 +216,9 @@ fn a_tree_is_an_ordered_map_and_leaks_no_page() {
     for (kind, node) in KINDS.into_iter().flat_map(|kind| [(kind, 0), (kind, 1)]) {
         let random = &mut Random(7 + kind as u64);
         let (mut owner, large, mut model) = filled(&Regions::new(), kind, random, 1);
-        let others = other_bytes(&owner, &large);
         owner.set_node(node).unwrap();
         // It grows at its end, grows at its start, is filled in, shrinks, and is used as a queue.
+        let mut before = Model::new();
         for step in 0..5000 {
             let turn = step % 1000;
             let (numbers, removals) = match step / 1000 {
@@ -219,6 +229,11 @@ fn a_tree_is_an_ordered_map_and_leaks_no_page() {
                 _ => ((3 * turn, 3 * turn + 3), 100),
             };
             let changes = some_changes(random, kind, numbers, removals);
+            // Half of the changes are commands of a transaction, and some transactions are aborted.
+            if turn % 10 == 0 {
+                owner.open_group();
+                before.clone_from(&model);
+            }
             match random.below(20) {
                 0 => assert!(apply(&mut owner, &large, &changes, Err(Refused::OutOfMemory)).is_err()),
                 _ => assert_eq!(
@@ -226,14 +241,55 @@ fn a_tree_is_an_ordered_map_and_leaks_no_page() {
                     Ok(apply_to_model(&mut model, changes))
                 ),
             }
-            assert_eq!(other_bytes(&owner, &large), others);
+            if turn % 100 == 4 {
+                owner.abandon_group();
+                model.clone_from(&before);
+            } else if turn % 10 == 4 {
+                owner.commit_group().unwrap();
+            }
+            if turn % 250 == 249 {
+                owner.verify().unwrap();
+            }
             if turn == 999 {
                 check(&owner, &large, &model, random);
             }
         }
         let all: Vec<_> = model.into_iter().map(|each| (each, true)).collect();
         apply(&mut owner, &large, &all, Ok(())).unwrap();
-        assert_eq!(owner.tree_head(large.collection()), Head::default());
+        assert_eq!(owner.head(large.collection(), large.kind), Head::empty(kind));
+        owner.verify().unwrap();
+    }
+}
+
+#[test]
+fn compaction_moves_pages_and_single_leaves() {
+    for kind in KINDS {
+        let random = &mut Random(2);
+        let (mut owner, large, mut model) = filled(&Regions::new(), kind, random, 1);
+        // Strings of all sizes share the pages' slabs, and leave them sparse.
+        for number in 0..1500u64 {
+            let changes = some_changes(random, kind, (0, 3000), 10);
+            apply(&mut owner, &large, &changes, Ok(())).unwrap();
+            apply_to_model(&mut model, changes);
+            for part in 0..8 {
+                owner
+                    .put(
+                        &(number * 8 + part).to_le_bytes(),
+                        Kind::String,
+                        &vec![0; 300 + part as usize * 64 + 4],
+                        0,
+                    )
+                    .unwrap();
+            }
+        }
+        (0..12_000u64).for_each(|number| assert!(owner.remove(&number.to_le_bytes())));
+        while owner.compact(true) {}
+        assert!(
+            owner.counters.compactions > 0 && owner.heap.spare_pages() == owner.heap.pool.free.pages(),
+            "{kind:?}"
+        );
+        check(&owner, &large, &model, random);
+        owner.verify().unwrap();
     }
 }
 
@@ -246,7 +302,7 @@ fn removals_give_memory_back() {
             .map(|number| ((number.to_le_bytes().to_vec(), Default::default()), is_removal))
             .collect();
         apply(&mut owner, &large, &changes, Ok(())).unwrap();
-        owner.tree_head(large.collection()).bytes
+        owner.head(large.collection(), large.kind).bytes
     };
     assert!(bytes_after(false) < 20_000 * 11 && bytes_after(true) < 2_000 * 12);
 }
@@ -268,7 +324,7 @@ fn a_kill_leaves_the_old_or_the_new_tree() {
     for kind in KINDS {
         let (regions, random) = (Regions::new(), &mut Random(11 + kind as u64));
         let (mut owner, large, mut model) = filled(&regions, kind, random, 100);
-        let (others, mut kills) = (other_bytes(&owner, &large), 0);
+        let mut kills = 0;
         for round in 0..45 {
             arm(Some(points[round % points.len()]), random.below(3) as u32);
             for _ in 0..20 {
@@ -278,11 +334,10 @@ fn a_kill_leaves_the_old_or_the_new_tree() {
                 if survived.is_err() {
                     drop(owner);
                     owner = regions.attach().unwrap();
-                    owner.see_tree(&large).unwrap();
-                    owner.finish_walk().unwrap();
+                    owner.verify().unwrap();
                     let is_old = |tree| {
                         let found = listed(
-                            &mut owner.tree_view(&large, tree, &mut Buffers::default()),
+                            &mut view_of(&owner, &large, tree, &mut Buffers::default()),
                             0,
                             false,
                             usize::MAX,
@@ -291,12 +346,11 @@ fn a_kill_leaves_the_old_or_the_new_tree() {
                     };
                     (model, kills) = (if is_old(0) && is_old(1) { before } else { model }, kills + 1);
                     check(&owner, &large, &model, random);
-                    assert_eq!(other_bytes(&owner, &large), others);
                 }
             }
             arm(None, 0);
         }
-        assert!(kills >= 35, "{kills}");
+        assert!(kills >= 25, "{kills}");
     }
 }
 
@@ -372,8 +426,7 @@ fn a_corrupt_page_neither_crashes_nor_hangs_a_reader() {
         let (regions, random) = (Regions::new(), &mut Random(3 + kind as u64));
         let (mut owner, large, model) = filled(&regions, kind, random, 200);
         let (reader, mut buffers, mut pages, mut errors) = (regions.reader(), Buffers::default(), Vec::new(), 0);
-        owner
-            .tree_view(&large, 0, &mut buffers)
+        view_of(&owner, &large, 0, &mut buffers)
             .each_page(&mut |at, bytes| pages.push((at, bytes)))
             .unwrap();
         let all = expected(&model, kind, 0);

@@ -1,76 +1,34 @@
 //! Copy-on-write changes of one tree. They allocate pages, and leave the committed version untouched.
 
+use super::change::Journal;
+use super::SOUND;
 use crate::owner::Owner;
 use protocol::Refused;
-use shm::layout::{Kind, Offset, Origin, WORD};
-use shm::name_sets::IdHasher;
-use shm::parts::{part_key, CollectionId};
+use shm::layout::classes::entry_footprint;
+use shm::layout::{Meta, Offset, WORD};
+use shm::parts::CollectionId;
 use shm::tree::*;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
-use std::collections::HashSet;
-use std::hash::BuildHasherDefault;
 use std::ops::Range;
 
-/// The worker reads only pages that a worker has written.
-const SOUND: &str = "a tree in the region is corrupt";
-
 type Slots = SmallVec<[Slot; BRANCH_SLOTS_MAX + 4]>;
-
-/// The pages of changes that are not committed yet, and buffers that are kept between changes.
-#[derive(Default)]
-pub(in crate::owner) struct Draft {
-    /// No reader can reach these pages, so they are changed in place and freed at once. Each is its position times `SPREAD`.
-    fresh: HashSet<u64, BuildHasherDefault<IdHasher>>,
-    /// The commit frees these pages of the committed version.
-    replaced: Vec<u64>,
-    /// By how much the memory of the collection's pages changes.
-    pub grown_bytes: i64,
-    /// Each level of an edit leaves the slots here that replace its own.
-    out: Vec<Slot>,
-    body: Vec<u8>,
-    pub buffers: Buffers,
-}
-
-/// An odd factor that spreads positions over a hash table, and its inverse modulo 2^64.
-const SPREAD: (u64, u64) = (0x9e37_79b9_7f4a_7c15, 0xf1de_83e1_9937_733d);
-const _: () = assert!(SPREAD.0.wrapping_mul(SPREAD.1) == 1);
-
-fn spread(at: u64) -> u64 {
-    (at / WORD).wrapping_mul(SPREAD.0)
-}
-
-impl Draft {
-    /// After a commit this frees the replaced pages, and otherwise the new ones.
-    pub fn end(&mut self, owner: &mut Owner, is_committed: bool) {
-        if !is_committed {
-            self.replaced.clear();
-            self.replaced
-                .extend(self.fresh.iter().map(|spread| spread.wrapping_mul(SPREAD.1) * WORD));
-        }
-        self.replaced.drain(..).for_each(|at| owner.free_entry(Offset(at)));
-        self.fresh.clear();
-        // Clearing takes time in proportion to the capacity.
-        self.fresh.shrink_to(64);
-        self.out.clear();
-        self.grown_bytes = 0;
-    }
-}
 
 /// Whether a subtree is the first and the last of its level.
 type Ends = (bool, bool);
 
-/// One change of one tree. After an error the draft can only be discarded.
+/// One change of one tree. Each step retires a page before it allocates its successor, so the old one counts as room.
 pub(super) struct Edit<'a> {
     pub owner: &'a mut Owner,
-    pub draft: &'a mut Draft,
+    pub journal: &'a mut Journal,
+    pub credit: u64,
     pub collection: CollectionId,
     pub format: Format,
     pub key: Key<'a>,
     /// None removes the key.
     pub element: Option<Element<'a>>,
-    /// The kind and version of the element, if it has to be a single leaf.
-    pub single: Option<(Kind, Origin)>,
+    /// The element's entry, if it is a single leaf.
+    pub single: Option<Offset>,
     /// The edit sets this if the key has existed.
     pub has_found: bool,
     /// In the tree of scores by member, the edit leaves the member's previous score here.
@@ -86,11 +44,11 @@ impl Edit<'_> {
         } else {
             level = self.edit(top, u8::MAX, (true, true))?;
         }
-        if self.draft.out.len() > 1 {
-            let slots: Slots = self.draft.out.drain(..).collect();
+        if self.journal.out.len() > 1 {
+            let slots: Slots = self.journal.out.drain(..).collect();
             self.add_branches(level + 1, &slots, (false, false))?;
         }
-        let mut top = self.draft.out.pop().unwrap_or_default();
+        let mut top = self.journal.out.pop().unwrap_or_default();
         while self.element.is_none() && !top.is_empty() && !top.is_single() {
             let node = self.node(top);
             if node.level == 0 || node.slots() > 1 {
@@ -108,7 +66,7 @@ impl Edit<'_> {
             pages: &self.owner.map,
             format: self.format,
             top: Slot::default(),
-            buffers: &mut self.draft.buffers,
+            buffers: &mut self.journal.buffers,
         }
     }
 
@@ -133,9 +91,9 @@ impl Edit<'_> {
     fn edit_single(&mut self, slot: Slot) -> Result<(), Refused> {
         let key = self.key;
         let order = self.view().compare_first(slot, 1, key).expect(SOUND);
-        self.draft.out.extend((order == Ordering::Less).then_some(slot));
+        self.journal.out.extend((order == Ordering::Less).then_some(slot));
         self.add_leaf()?;
-        self.draft.out.extend((order == Ordering::Greater).then_some(slot));
+        self.journal.out.extend((order == Ordering::Greater).then_some(slot));
         if order == Ordering::Equal {
             self.has_found = true;
             self.retire(slot.at());
@@ -148,7 +106,7 @@ impl Edit<'_> {
         let item = old.find(self.key, self.element.is_some()).expect(SOUND).item;
         self.has_found = !item.is_empty();
         if !self.has_found && self.element.is_none() {
-            self.draft.out.push(slot);
+            self.journal.out.push(slot);
             return Ok(());
         }
         if self.has_found && self.format == Format::ScoresByMember {
@@ -159,7 +117,7 @@ impl Edit<'_> {
         } else {
             0
         };
-        let mut body = std::mem::take(&mut self.draft.body);
+        let mut body = std::mem::take(&mut self.journal.body);
         body.clear();
         body.extend_from_slice(old.prefix);
         body.extend_from_slice(&old.items[..item.start]);
@@ -168,6 +126,12 @@ impl Edit<'_> {
         let new = item.start..body.len() - old.prefix.len();
         body.extend_from_slice(&old.items[item.end..]);
         let (prefix, items) = body.split_at(old.prefix.len());
+        if packed.is_some() && items[new.clone()] == old.items[item] {
+            self.journal.body = body;
+            self.journal.out.push(slot);
+            return Ok(());
+        }
+        self.retire(node.at);
         let leaf = Leaf {
             format: self.format,
             prefix,
@@ -190,12 +154,11 @@ impl Edit<'_> {
             };
             let (added, expiry) = packed.map_or((0, 0), |element| (element.count(), element.deadline));
             let at = self.add_page(0, &[&body])?;
-            self.draft
+            self.journal
                 .out
                 .push(Slot::new(sort, at, slot.count() + added - removed, expiry));
         }
-        self.draft.body = body;
-        self.retire(node.at);
+        self.journal.body = body;
         Ok(())
     }
 
@@ -210,12 +173,12 @@ impl Edit<'_> {
                 (number, old) = (number + 1, next);
             }
         }
-        let (mark, ends) = (self.draft.out.len(), (ends.0 && number == 0, ends.1 && number == last));
+        let (mark, ends) = (self.journal.out.len(), (ends.0 && number == 0, ends.1 && number == last));
         self.edit(old, node.level, ends)?;
         let mut replaced = number..number + 1;
-        if let [new] = self.draft.out[mark..] {
+        if let [new] = self.journal.out[mark..] {
             if new == old {
-                self.draft.out[mark] = slot;
+                self.journal.out[mark] = slot;
                 return Ok(());
             }
             // A queue's first or last page is about to be emptied, so it is not merged.
@@ -223,23 +186,24 @@ impl Edit<'_> {
             let other = if number < last { number + 1 } else { number.wrapping_sub(1) };
             if may_merge && self.is_small(new) && !self.view().slot(node, other).is_single() {
                 let neighbour = self.view().slot(node, other);
-                self.draft.out.truncate(mark);
+                self.journal.out.truncate(mark);
                 self.merge(if other > number { [new, neighbour] } else { [neighbour, new] })?;
                 replaced = number.min(other)..number.max(other) + 1;
             } else if slot.expiry() == 0 {
                 let at = self.writable(node)?;
-                self.store_slots(Node { at, ..node }.slot_at(number), &[new]);
+                let slot_at = Node { at, ..node }.slot_at(number);
+                self.journal.stores.extend((at == node.at).then_some((slot_at, old)));
+                self.owner.store_slots(slot_at, &[new]);
                 let sort = if number == 0 { new.sort() } else { slot.sort() };
-                self.draft.out[mark] = Slot::new(sort, at, slot.count() + new.count() - old.count(), new.expiry());
+                self.journal.out[mark] = Slot::new(sort, at, slot.count() + new.count() - old.count(), new.expiry());
                 return Ok(());
             }
         }
         let mut slots = self.slots_of(node);
         slots.drain(replaced.clone());
-        slots.insert_many(replaced.start, self.draft.out.drain(mark..));
-        self.add_branches(node.level, &slots, ends)?;
+        slots.insert_many(replaced.start, self.journal.out.drain(mark..));
         self.retire(node.at);
-        Ok(())
+        self.add_branches(node.level, &slots, ends)
     }
 
     fn slots_of(&mut self, branch: Node) -> Slots {
@@ -271,7 +235,7 @@ impl Edit<'_> {
             let own = Leaf::of(self.format, &body).expect(SOUND);
             if own.field_names() != other.field_names() {
                 // The stream's entries would have to repeat their field names, and could grow a hundredfold.
-                self.draft.out.extend(pair);
+                self.journal.out.extend(pair);
                 return Ok(());
             }
             // The leaves of a stream have different bases, so the items are encoded again.
@@ -296,7 +260,7 @@ impl Edit<'_> {
     /// Add a leaf with only the new element, unless the edit is a removal.
     fn add_leaf(&mut self) -> Result<(), Refused> {
         let Some(element) = self.element else { return Ok(()) };
-        let Some((kind, origin)) = self.single else {
+        let Some(offset) = self.single else {
             let (mut prefix, mut items) = (Vec::new(), Vec::new());
             self.format.write_prefix(&element, &mut prefix);
             let leaf = Leaf {
@@ -307,14 +271,8 @@ impl Edit<'_> {
             leaf.encode(&element, &mut items);
             return self.add_leaves(Leaf { items: &items, ..leaf }, 0..items.len());
         };
-        let key = part_key(self.collection.slot, self.collection.id, element.name);
-        let offset = self
-            .owner
-            .new_entry(&key, kind, element.value, element.deadline, origin, None)?;
-        self.owner.map.set_stamp(offset, origin.stamp);
-        self.note_fresh(offset.at(), self.owner.map.meta(offset).entry_bytes());
         let slot = Slot::new(self.key.sort, offset.at(), element.count(), element.deadline);
-        self.draft.out.push(slot.into_single());
+        self.journal.out.push(slot.into_single());
         Ok(())
     }
 
@@ -341,7 +299,7 @@ impl Edit<'_> {
             leaf.totals().expect(SOUND),
         );
         let at = self.add_page(0, &[leaf.prefix, leaf.items])?;
-        self.draft.out.push(Slot::new(sort, at, count, expiry));
+        self.journal.out.push(Slot::new(sort, at, count, expiry));
         Ok(())
     }
 
@@ -355,32 +313,25 @@ impl Edit<'_> {
         };
         for slots in [&slots[..cut], &slots[cut..]].into_iter().filter(|slots| !slots.is_empty()) {
             let at = self.allocate(level, slots.len() * SLOT_BYTES)?;
-            self.store_slots(at + PAGE_HEADER_BYTES as u64, slots);
+            self.owner.store_slots(at + PAGE_HEADER_BYTES as u64, slots);
             let expiry = slots.iter().map(|slot| slot.expiry()).fold(0, Slot::earlier);
             let count = slots.iter().map(|slot| slot.count()).sum();
-            self.draft.out.push(Slot::new(slots[0].sort(), at, count, expiry));
+            self.journal.out.push(Slot::new(slots[0].sort(), at, count, expiry));
         }
         Ok(())
-    }
-
-    #[inline]
-    fn store_slots(&mut self, at: u64, slots: &[Slot]) {
-        for (number, &word) in (0..).zip(slots.iter().flat_map(|slot| &slot.0)) {
-            self.owner.map.store(at + number * WORD, word);
-        }
     }
 
     /// The position of this branch if it is fresh, or else of a fresh copy.
     #[inline]
     fn writable(&mut self, node: Node) -> Result<u64, Refused> {
-        if self.draft.fresh.contains(&spread(node.at)) {
+        if self.journal.added.contains(&node.at) || self.owner.collections.drafts.is_writable(node.at) {
             return Ok(node.at);
         }
+        self.retire(node.at);
         let at = self.allocate(node.level, node.body_bytes)?;
         self.owner
             .map
             .copy(node.body_at(), at + PAGE_HEADER_BYTES as u64, node.body_bytes as u64);
-        self.retire(node.at);
         Ok(at)
     }
 
@@ -398,29 +349,33 @@ impl Edit<'_> {
     /// A fresh page with its header.
     #[inline]
     fn allocate(&mut self, level: u8, body_bytes: usize) -> Result<u64, Refused> {
-        let bytes = (PAGE_HEADER_BYTES + body_bytes).next_multiple_of(WORD as usize) as u64;
-        let at = self.owner.allocate(bytes, None)?.at();
+        let header = Node::header(self.collection, level, body_bytes);
+        let bytes = Meta(header[1]).entry_bytes();
+        let at = self
+            .owner
+            .allocate_page(bytes, self.credit.saturating_add(self.journal.retired_bytes))?
+            .at();
         (0..bytes).step_by(64).for_each(|line| self.owner.map.prefetch(at + line));
-        for (number, word) in (0..).zip(Node::header(self.collection, level, body_bytes)) {
+        for (number, word) in (0..).zip(header) {
             self.owner.map.store(at + number * WORD, word);
         }
-        self.note_fresh(at, bytes);
+        self.journal.added.push(at);
+        self.journal.added_bytes += entry_footprint(bytes);
         Ok(at)
     }
 
     #[inline]
-    fn note_fresh(&mut self, at: u64, bytes: u64) {
-        self.draft.fresh.insert(spread(at));
-        self.draft.grown_bytes += shm::layout::classes::entry_footprint(bytes) as i64;
-    }
-
-    #[inline]
     fn retire(&mut self, at: u64) {
-        let bytes = self.owner.map.meta(Offset(at)).entry_bytes();
-        self.draft.grown_bytes -= shm::layout::classes::entry_footprint(bytes) as i64;
-        match self.draft.fresh.remove(&spread(at)) {
-            true => self.owner.free_entry(Offset(at)),
-            false => self.draft.replaced.push(at),
+        self.journal.retired.push(at);
+        self.journal.retired_bytes += entry_footprint(self.owner.map.meta(Offset(at)).entry_bytes());
+    }
+}
+
+impl Owner {
+    #[inline]
+    pub(super) fn store_slots(&mut self, at: u64, slots: &[Slot]) {
+        for (number, &word) in (0..).zip(slots.iter().flat_map(|slot| &slot.0)) {
+            self.map.store(at + number * WORD, word);
         }
     }
 }

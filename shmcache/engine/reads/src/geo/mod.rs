@@ -4,6 +4,8 @@
 //! data base", 1966; Gustavo Niemeyer's geohash, 2008). Latitudes end where the square of the Web Mercator projection does (EPSG:3857). Distances are
 //! great circles by the haversine formula (R. W. Sinnott, "Virtues of the Haversine", 1984) on a sphere of Redis' radius.
 
+pub mod search;
+
 use crate::view::View;
 use crate::zsets::scores_of;
 use protocol::reply::Sink;

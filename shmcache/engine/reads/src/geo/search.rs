@@ -6,7 +6,7 @@
 use crate::geo::{
     interleave, step_of, unit_arg, write_distance, write_point, Point, EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, STEPS,
 };
-use crate::view::{Elements, View};
+use crate::view::View;
 use crate::zset_view::{look, Ranked};
 use crate::zsets::scores_of;
 use protocol::number::int_arg;
@@ -14,6 +14,7 @@ use protocol::reply::{ReplyRoom, Sink};
 use protocol::scores::{score_arg, ScoreBound};
 use protocol::table::Command;
 use protocol::{Args, Fail, Refused};
+use shm::tree::Pages;
 
 /// Cells that a box may touch: as many as a circle of the size of a cell does.
 const CELLS_MAX: u32 = 9;
@@ -368,7 +369,7 @@ pub fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Foun
 }
 
 fn search(
-    ranked: &Ranked<impl Elements>,
+    ranked: &Ranked<impl Pages>,
     ranges: &[(f64, f64)],
     center: &Point,
     shape: Shape,
