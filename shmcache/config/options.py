@@ -69,21 +69,16 @@ class InstanceConfig(Group):
         json_schema_extra={"unit": "ms"},
     )
     pin: bool = Field(
-        default=False,
-        description="Bind each worker to its own core, if enough cores are not bound by other instances.",
+        default=False, description="Bind each worker to its own core, if enough cores are not bound by other instances."
     )
     stay_awake: Literal["auto", "on", "off"] = Field(
         default="auto",
         description="Let workers spin for up to 2 ms during and between cross-shard commands, unless another process wants the core. "
         "auto: with more than two workers, a core for each, and no CPU quota.",
     )
-    cold: bool = Field(
-        default=False,
-        description="Remove what an earlier run left in /dev/shm. The node starts empty, or from --data-dir.",
-    )
+    cold: bool = Field(default=False, description="Remove what an earlier run left in /dev/shm. The node starts empty, or from --data-dir.")
     ephemeral: bool = Field(
-        default=False,
-        description="Remove all data from /dev/shm at a stop, instead of keeping it for a warm restart.",
+        default=False, description="Remove all data from /dev/shm at a stop, instead of keeping it for a warm restart."
     )
     idle_timeout: Duration = Field(
         default=0,
@@ -92,8 +87,7 @@ class InstanceConfig(Group):
         json_schema_extra={"unit": "ms"},
     )
     group: str = Field(
-        default="",
-        description="Unix group whose members may use the instance; empty: only the server's user.",
+        default="", description="Unix group whose members may use the instance; empty: only the server's user."
     )
     runtime_dir: str = Field(
         default="",
@@ -125,13 +119,8 @@ class MemoryConfig(Group):
         description="Memory for data, divided among all shards (Redis' maxmemory).",
         json_schema_extra={"unit": "bytes"},
     )
-    policy: Policy = Field(
-        default=DEFAULT_POLICY, description="Eviction policy: which keys are removed when the memory is full."
-    )
-    fixed_shares: bool = Field(
-        default=False,
-        description="Keep each shard at an equal share of `--memory`, instead of moving memory to the shards that need it.",
-    )
+    policy: Policy = Field(default=DEFAULT_POLICY, description="Eviction policy: which keys are removed when the memory is full.")
+    fixed_shares: bool = Field(default=False, description="Keep each shard at an equal share of `--memory`, instead of moving memory to the shards that need it.")
     samples: int = Field(default=10, ge=1, le=64, description="Entries compared for each eviction.")
     lfu_log_factor: int = Field(
         default=10, ge=0, le=1000, description="How slowly the LFU frequency counter grows."
@@ -181,9 +170,7 @@ class NetworkConfig(Group):
             if ports := re.fullmatch(r"(.*:)([0-9]{1,5})-([0-9]{1,5})", endpoint):
                 first, last = int(ports[2]), int(ports[3])
                 if number or not first or last - first != PORTS_PER_NODE - 1:
-                    raise ValueError(
-                        f"only the first address may have a range, and of {PORTS_PER_NODE} ports, such as 7400-7405"
-                    )
+                    raise ValueError(f"only the first address may have a range, and of {PORTS_PER_NODE} ports, such as 7400-7405")
                 endpoint = f"{ports[1]}{last}"
             if not re.fullmatch(r"tcp://(\[[0-9a-fA-F:.]+(%[\w.-]+)?\]|[^:/\s]+):(\d{1,5}|\*)", endpoint):
                 raise ValueError(f"{endpoint!r} is not tcp://HOST:PORT")
@@ -272,16 +259,14 @@ class PersistenceConfig(Group):
     """What is kept on disk, and when."""
 
     data_dir: str = Field(
-        default="",
-        description="Directory for snapshots and the append-only file; empty: nothing is written to disk until a client requests a snapshot.",
+        default="", description="Directory for snapshots and the append-only file; empty: nothing is written to disk until a client requests a snapshot."
     )
     aof: Literal["off", "no", "everysec", "always"] = Field(
         default="off",
         description="Append-only file (AOF) and its fsync policy: `always` acknowledges a write once it is on disk, `everysec` syncs once a second, `no` leaves that to the kernel.",
     )
     aof_on_error: Literal["refuse", "continue"] = Field(
-        default="refuse",
-        description="Whether writes are refused or continue while the AOF's disk is full or has failed.",
+        default="refuse", description="Whether writes are refused or continue while the AOF's disk is full or has failed."
     )
     aof_segment_size: Size = Field(
         default=64 << 20,
@@ -296,23 +281,15 @@ class PersistenceConfig(Group):
         description="Without timed snapshots, compact the AOF when it reaches this percentage of the data's size at the newest snapshot; 0: never.",
     )
     auto_aof_rewrite_min_size: Size = Field(
-        default=64 << 20,
-        ge=0,
-        description="A smaller AOF is compacted only if the disk runs out of space.",
-        json_schema_extra={"unit": "bytes"},
+        default=64 << 20, ge=0, description="A smaller AOF is compacted only if the disk runs out of space.", json_schema_extra={"unit": "bytes"}
     )
     snapshot_every: Duration = Field(
-        default=0,
-        ge=0,
-        description="Interval between snapshots (`300s`, `5m`); 0: no timed snapshots.",
-        json_schema_extra={"unit": "ms"},
+        default=0, ge=0, description="Interval between snapshots (`300s`, `5m`); 0: no timed snapshots.", json_schema_extra={"unit": "ms"}
     )
     snapshot_after_writes: int = Field(
         default=0, ge=0, description="Take a snapshot after this many log records; 0: never by count."
     )
-    snapshot_keep: int = Field(
-        default=3, ge=1, le=1_000, description="Number of timed or manual snapshots to keep."
-    )
+    snapshot_keep: int = Field(default=3, ge=1, le=1_000, description="Number of timed or manual snapshots to keep.")
     data_key_file: str = Field(
         default="",
         description="Encrypt what is written to disk, with the first key in this file (`shmcache keys generate --data FILE`), mode 0600.",
@@ -328,25 +305,13 @@ class PersistenceConfig(Group):
         description="Interval at which a non-empty AOF segment is closed and archived.",
         json_schema_extra={"unit": "ms"},
     )
-    archive_keep: int = Field(
-        default=7,
-        ge=1,
-        le=10_000,
-        description="Number of snapshots to keep in the archive, with the AOF that follows them.",
-    )
-    archive_verify: bool = Field(
-        default=False, description="Read back and compare every object that was archived."
-    )
+    archive_keep: int = Field(default=7, ge=1, le=10_000, description="Number of snapshots to keep in the archive, with the AOF that follows them.")
+    archive_verify: bool = Field(default=False, description="Read back and compare every object that was archived.")
     restore: str = Field(
         default="",
         description="URL of an archive to restore from, if /dev/shm and the data directory have no data; with `--replica-of`, replication resumes from there.",
     )
-    snapshot_compression: int = Field(
-        default=-3,
-        ge=-7,
-        le=19,
-        description="zstd level for snapshots. Negative levels are the fast ones; 0: no compression.",
-    )
+    snapshot_compression: int = Field(default=-3, ge=-7, le=19, description="zstd level for snapshots. Negative levels are the fast ones; 0: no compression.")
     until: Moment = Field(
         default=0,
         ge=0,
@@ -358,9 +323,7 @@ class PersistenceConfig(Group):
     @classmethod
     def _store(cls, value: str) -> str:
         if value and not re.fullmatch(r"(s3|gs|az)://[^/\s]+(/\S*)?|file:///\S+", value):
-            raise ValueError(
-                "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY"
-            )
+            raise ValueError("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY")
         return value.rstrip("/")
 
 
@@ -372,17 +335,13 @@ class ReplicationConfig(Group):
         description="Where replicas connect, `tcp://HOST:PORT`; the next port publishes the logs. Port 0 takes free ones. Empty: the second port of the range in `--listen`, or free ones.",
     )
     replica_of: str = Field(
-        default="",
-        description="Router address (`--listen`) of the primary that this instance follows, `tcp://HOST:PORT`.",
+        default="", description="Router address (`--listen`) of the primary that this instance follows, `tcp://HOST:PORT`."
     )
     peers: TextList = Field(
         default=(), description="Router addresses (`--listen`) of this instance's active-active peers."
     )
     node: int = Field(
-        default=0,
-        ge=0,
-        le=511,
-        description="Unique number of this instance among active-active peers, 1 to 511; 0: no peers.",
+        default=0, ge=0, le=511, description="Unique number of this instance among active-active peers, 1 to 511; 0: no peers."
     )
     tombstone_life: Duration = Field(
         default=3_600_000,
@@ -398,14 +357,10 @@ class ReplicationConfig(Group):
         default=False, description="As a replica, forward writes to the primary instead of refusing them."
     )
     ack: str = Field(
-        default="0",
-        description="Replicas that must apply a write before it is acknowledged: a number, `quorum`, `all`, or `standby` (a cluster's standby, if there is one).",
+        default="0", description="Replicas that must apply a write before it is acknowledged: a number, `quorum`, `all`, or `standby` (a cluster's standby, if there is one)."
     )
     ack_timeout: Duration = Field(
-        default=1_000,
-        ge=1,
-        description="Maximum time a write waits for replica acknowledgements.",
-        json_schema_extra={"unit": "ms"},
+        default=1_000, ge=1, description="Maximum time a write waits for replica acknowledgements.", json_schema_extra={"unit": "ms"}
     )
     replicas: int = Field(
         default=0,
@@ -414,10 +369,7 @@ class ReplicationConfig(Group):
         description="Number of replicas that `quorum` and `all` count, even while disconnected; 0: all that have connected, until `shmcache replicas --forget`.",
     )
     min_replicas_to_write: int = Field(
-        default=0,
-        ge=0,
-        le=REPLICAS_MAX,
-        description="Refuse writes while fewer replicas are connected and within `--min-replicas-lag`.",
+        default=0, ge=0, le=REPLICAS_MAX, description="Refuse writes while fewer replicas are connected and within `--min-replicas-lag`."
     )
     min_replicas_lag: Size = Field(
         default=16 << 20,
@@ -464,8 +416,7 @@ class ChannelsConfig(Group):
         "empty: the last two ports of the range in `--listen`, or free ports of its first host.",
     )
     channels_upstream: TextList = Field(
-        default=(),
-        description="Router addresses of an instance to link pub/sub channels with; the first that answers is used.",
+        default=(), description="Router addresses of an instance to link pub/sub channels with; the first that answers is used."
     )
     channel_message_size: Size = Field(
         default=32 << 20,
@@ -526,7 +477,5 @@ class ChannelsConfig(Group):
     def _notify(cls, value: str) -> str:
         unknown = set(value) - set(NOTIFY_LETTERS)
         if unknown:
-            raise ValueError(
-                f"unknown letters {''.join(sorted(unknown))!r}; the valid ones are {NOTIFY_LETTERS}"
-            )
+            raise ValueError(f"unknown letters {''.join(sorted(unknown))!r}; the valid ones are {NOTIFY_LETTERS}")
         return value

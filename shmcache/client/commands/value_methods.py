@@ -41,9 +41,7 @@ class ValueMethods(Methods):
         if store is not None:
             options += ("STORE", store)
         if groups:
-            raise DataError(
-                "groups is not supported: split the result into groups of one value for each pattern"
-            )
+            raise DataError("groups is not supported: split the result into groups of one value for each pattern")
         return self._run(("SORT", name, *options), timeout)
 
     def sort_ro(
@@ -59,9 +57,7 @@ class ValueMethods(Methods):
         timeout: Timeout = None,
     ) -> Annotated[Result[list[Data]], {"get": list[Data | None]}]:
         """Like `sort` without `store`. It also works on a replica."""
-        return self._run(
-            ("SORT_RO", key, *_sort_options(start, num, by, _get_list(get), desc, alpha)), timeout
-        )
+        return self._run(("SORT_RO", key, *_sort_options(start, num, by, _get_list(get), desc, alpha)), timeout)
 
     def dump(self, name: Key, *, timeout: Timeout = None) -> Result[bytes | None]:
         """Serialize a value for `restore`, here or in Redis. Return None for a missing key."""
@@ -91,9 +87,7 @@ class ValueMethods(Methods):
             options += ("FREQ", frequency)
         return self._run(("RESTORE", name, milliseconds(ttl), value, *options), timeout)
 
-    def memory_usage(
-        self, key: Key, samples: int | None = None, *, timeout: Timeout = None
-    ) -> Result[int | None]:
+    def memory_usage(self, key: Key, samples: int | None = None, *, timeout: Timeout = None) -> Result[int | None]:
         """Return the bytes that a key uses, or None.
 
         `samples` has no effect, because the size is exact.
@@ -114,9 +108,7 @@ def _get_list(get: Key | Sequence[Key] | None) -> list[Any]:
     return [get] if isinstance(get, str | bytes | int | memoryview | bytearray) else list(get)
 
 
-def _sort_options(
-    start: int | None, num: int | None, by: Key | None, get: list[Any], desc: bool, alpha: bool
-) -> list[Any]:
+def _sort_options(start: int | None, num: int | None, by: Key | None, get: list[Any], desc: bool, alpha: bool) -> list[Any]:
     if (start is None) != (num is None):
         raise DataError("``start`` and ``num`` must both be specified")
     options: list[Any] = []
