@@ -9,7 +9,7 @@ use super::retired::each_link;
 use super::trees::ValidatedPages;
 use super::walk::{Visitor, LARGE_VALUE_BYTES};
 use super::{Glimpse, ShardReader, Unread, SPINS, YIELDS};
-use crate::layout::{header, tag_of, Kind, Offset};
+use crate::layout::{header, tag_of, Offset};
 use crate::log::record::{Effect, Record};
 use crate::parts::{self, CollectionId, LONG_KEY_BYTES};
 use crate::tree::{formats_of, head_key, tree_of, Buffers, Element, Head, Key, Leaf, Pages, Slot, Torn, Trees, View, LEVELS_MAX};
@@ -144,7 +144,7 @@ enum Stop {
     Ended,
 }
 
-/// The progress of a walk through one collection. A sorted set's second tree is derived from its first, and is left out.
+/// The progress of a walk through one collection.
 pub struct TreeWalk {
     collection: CollectionId,
     tree: usize,
@@ -186,7 +186,7 @@ impl TreeWalk {
 
     fn visit_trees(&mut self, version: &Version, visitor: &mut impl Visitor) -> Result<Stop, Torn> {
         let mut buffers = Buffers::default();
-        while self.tree <= usize::from(version.head.kind == Kind::Stream) {
+        while self.tree < version.head.element_trees() {
             let view = &mut version.view(self.tree, &mut buffers);
             let flow = match visitor.within() {
                 _ if view.top.is_empty() => Continue(()),

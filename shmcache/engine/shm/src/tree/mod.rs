@@ -120,12 +120,6 @@ pub fn member_tag(member: &[u8]) -> [u8; 4] {
     (xxhash_rust::xxh3::xxh3_64(&member[..member.len().min(TAGGED_BYTES_MAX)]) as u32).to_le_bytes()
 }
 
-/// The reverse of `score_sort`.
-#[inline]
-pub fn sort_score(sort: u64) -> f64 {
-    f64::from_bits(if sort >> 63 == 1 { sort & !(1 << 63) } else { !sort })
-}
-
 /// A score as a number that sorts as the scores do (IEEE 754 totalOrder; minus zero counts as zero).
 #[inline]
 pub fn score_sort(score: f64) -> u64 {

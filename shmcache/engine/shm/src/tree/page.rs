@@ -125,6 +125,12 @@ impl Head {
         self.tops[0].is_empty() && self.tops[1].is_empty()
     }
 
+    /// How many of the trees hold elements. A sorted set's second tree only repeats the members of its first.
+    #[inline]
+    pub fn element_trees(&self) -> usize {
+        1 + usize::from(self.kind == Kind::Stream)
+    }
+
     /// None if the words are corrupt.
     #[inline]
     pub fn of([first, a, b, c, d, e, f]: [u64; 7]) -> Option<Head> {

@@ -37,7 +37,7 @@ impl Owner {
         );
         // A copy of this shard must not read an element after the record of its deletion.
         self.index.begin_change(&mut self.map, found.place.bucket);
-        for tree in 0..=usize::from(head.kind == shm::layout::Kind::Stream) {
+        for tree in 0..head.element_trees() {
             let mut rank = 0;
             while rank < head.tops[tree].count() as usize {
                 let names;

@@ -167,13 +167,13 @@ impl Owner {
             let entry = change.owner.new_head(id, &change.head, change.credit())?;
             let owner = &mut *change.owner;
             let place = |offset| match owner.find_head(id) {
-                Some(old) => Ok((offset, (old.place, Some(old)))),
+                Some(old) => Ok::<_, Refused>((offset, (old.place, Some(old)))),
                 None => Ok((
                     offset,
                     owner.place_for(&head_key(id)).inspect_err(|_| owner.free_entry(offset))?,
                 )),
             };
-            let new = entry.map(place).transpose().map_err(|refused: Refused| refused)?;
+            let new = entry.map(place).transpose()?;
             if route != Route::Unlogged {
                 owner.hold_slot(&key);
                 let flags = if write.has_existed { 0 } else { FLAG_CREATED };

@@ -191,7 +191,7 @@ impl<'a> Items<'a> {
 
 /// Visit all elements that the log has records of, as `Items::each` does. False if `visit` has stopped it.
 pub fn each_element(map: &OwnerMap, head: &Head, mut visit: impl FnMut(Element, Option<Offset>) -> bool) -> bool {
-    (0..=usize::from(head.kind == Kind::Stream)).all(|tree| Items::of(map, head, tree).each(0, &mut visit))
+    (0..head.element_trees()).all(|tree| Items::of(map, head, tree).each(0, &mut visit))
 }
 
 impl Owner {
