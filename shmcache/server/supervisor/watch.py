@@ -374,8 +374,8 @@ class Supervisor:
         due = [child.restart_at for child in self._children if child.restart_at is not None]
         wait_s = max(0.0, min([wait_s, *(at - now for at in due)]))
         for key, _ in self._selector.select(wait_s):
-            # An earlier event of the same turn may have ended what this one belongs to.
-            if key.fileobj in self._selector.get_map():
+            # An earlier event of the same turn may have closed this descriptor, and even reused its number.
+            if self._selector.get_map().get(key.fd) is key:
                 key.data()
         # Before anybody starts who needs them.
         self._look_at_files()
