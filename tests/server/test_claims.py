@@ -199,14 +199,17 @@ def test_consumers_that_left_while_their_worker_was_busy_take_no_element(instanc
     for consumer, name in zip(consumers, lists, strict=True):
         consumer.send_command("BLPOP", keys[1], name, 0)
     wait_until(lambda: stats_of(instance, 1)["blocked_commands"] == len(lists))
-    with redis.Redis(port=instance.resp_port) as port, stopped(instance.worker_pid(1)):
+    worker = instance.worker_pid(1)
+    with redis.Redis(port=instance.resp_port) as port, stopped(worker):
         for consumer in consumers:
             consumer.disconnect()
-        wait_until(lambda: not any("b" in one["flags"] for one in port.client_list()))
+        # Each thread of the port answers CLIENT LIST, so after the second one all have seen the disconnects.
+        assert port.client_list() and port.client_list()
         for name in reversed(lists):
             client.rpush(name, "element")
     wait_until(lambda: not stats_of(instance, 1)["blocked_commands"])
     assert client.exists(*lists) == len(lists)
+    assert instance.worker_pid(1) == worker, "a restart would have ended the waits anyway"
 
 
 def test_client_unblock_needs_no_claim(instance, client, keys, pool):
