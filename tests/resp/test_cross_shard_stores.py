@@ -168,6 +168,34 @@ def test_large_sources_are_read_in_pages_with_the_same_results(redis_server_prog
         assert answers[0] == answers[1]
 
 
+@pytest.mark.slow
+def test_a_difference_reads_small_sources_beyond_its_memory_budget(three):
+    """The 40 small sources have 40 MB, of which the coordinator may hold 32."""
+    small = [f"{{{'bca'[n % 3]}}}small{n}" for n in range(40)]
+    with shmcache.connect(three.url, timeout=60) as client:
+        client.sadd("{c}first", *range(1_000))
+        for n, key in enumerate(small):
+            client.sadd(key, n, bytes(1 << 20))
+        assert client.sdiff("{c}first", *small) == {b"%d" % n for n in range(40, 1_000)}
+        client.delete("{c}first", *small)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["ZUNION 9", "ZINTER 9", "ZDIFF 9"])
+def test_the_memory_of_set_algebra_follows_its_result(three, line):
+    """Each of the nine sources has the same 8 MB."""
+    keys = [f"{{{'bca'[n % 3]}}}same{n}" for n in range(9)]
+    with shmcache.connect(three.url, timeout=60) as client:
+        for key in keys:
+            client.zadd(key, {b"%040000d" % n: n for n in range(200)})
+        pid = three.worker_pid(0)
+        Path(f"/proc/{pid}/clear_refs").write_text("5")
+        before = peak_bytes(pid)
+        assert len(client.execute_command(*line.split(), *keys)) == (0 if "DIFF" in line else 200)
+        assert peak_bytes(pid) - before < 48 << 20
+        client.delete(*keys)
+
+
 def peak_bytes(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
 

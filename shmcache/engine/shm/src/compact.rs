@@ -126,7 +126,7 @@ impl<'a> Compact<'a> {
     }
 
     /// Scores and members of a sorted set, in order.
-    pub fn scored(&self) -> impl Iterator<Item = (f64, &'a [u8])> + use<'a> {
+    pub fn scored(&self) -> impl Iterator<Item = (f64, &'a [u8])> + Clone + use<'a> {
         let mut rest = self.body;
         std::iter::from_fn(move || {
             let score = f64::from_le_bytes(rest.get(..8)?.try_into().ok()?);

@@ -9,7 +9,7 @@ pub type NameSet<'a> = HashSet<&'a [u8], NameHashes>;
 pub type NameMap<'a, T> = HashMap<&'a [u8], T, NameHashes>;
 
 /// So many linear searches cost about as much as building a set.
-const SEARCHES_MAX: usize = 16;
+pub const SEARCHES_MAX: usize = 16;
 
 /// Tells whether a name is among `names`, about `lookups` times.
 #[inline]

@@ -1,5 +1,6 @@
 //! Command execution: from arguments to a reply, over the owner (all commands) or a lock-free reader (those flagged LOCAL).
 
+pub(crate) mod algebra;
 pub mod batch;
 pub(crate) mod dump;
 pub(crate) mod hashes;

@@ -36,9 +36,9 @@ fn target<'a>(spec: &Spec, args: &Args<'a>) -> Option<&'a [u8]> {
 pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     use Command::*;
     match spec.command {
-        Sinter | Sintercard | Sinterstore | Sunion | Sunionstore | Sdiff | Sdiffstore => algebra::sets(owner, spec, args, out),
-        Zinter | Zintercard | Zinterstore | Zunion | Zunionstore | Zdiff | Zdiffstore => algebra::sorted_sets(owner, spec, args, out),
-        Zrangestore => algebra::range(owner, spec, args, out),
+        Sinter | Sintercard | Sinterstore | Sunion | Sunionstore | Sdiff | Sdiffstore => algebra::run(owner, spec, args, out),
+        Zinter | Zintercard | Zinterstore | Zunion | Zunionstore | Zdiff | Zdiffstore => algebra::run(owner, spec, args, out),
+        Zrangestore => stores::range(owner, spec, args, out),
         Geosearchstore | Georadius | Georadiusbymember => stores::geo(owner, spec, args, out),
         Sort | SortRo => stores::sort(owner, spec, args, out),
         Bitop => stores::bitop(owner, args, out),

@@ -1,7 +1,6 @@
 //! Commands that change one set. Commands on several are in `algebra`, and the reads in `reads::sets`.
 
-pub(crate) mod algebra;
-
+use super::algebra;
 use super::hashes::remove_parts;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};

@@ -1,7 +1,6 @@
 //! Commands that change a sorted set. The reads are in `reads::zsets`.
 
-pub(crate) mod algebra;
-mod changes;
+pub(crate) mod changes;
 mod geo;
 mod pops;
 pub(crate) mod ranges;
@@ -38,7 +37,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop => pops::run(owner, command, args, out),
         Geoadd => geo::add(owner, args, out),
         Geosearchstore | Georadius | Georadiusbymember => geo::run(owner, command, args, out),
-        _ => algebra::run(owner, command, args, out),
+        _ => super::algebra::run(owner, command, args, out),
     }
 }
 

@@ -1,7 +1,8 @@
-//! Geospatial searches, SORT and BITOP across shards: each source is read in its own shard, and the destination is only written.
+//! ZRANGESTORE, geospatial searches, SORT and BITOP across shards: each source is read in its own shard, and the destination is only written.
 
-use super::algebra::{encode, probe, select, store, strings};
+use super::algebra::{encode, probe, store, strings};
 use super::each;
+use crate::commands::algebra::operations::Members;
 use crate::commands::sort;
 use crate::commands::strings::bits;
 use crate::cross::Answer;
@@ -14,10 +15,35 @@ use reads::geo::search::Query;
 use shm::layout::Kind;
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 /// BITOP fetches the prefixes of so many sources together. Only a source that fills its prefix takes a round trip of its own.
 const BATCH_SOURCES: usize = 256;
 const PREFIX_BYTES: usize = 16 << 10;
+
+pub fn range(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    crate::commands::zsets::ranges::check_store(args)?;
+    let members = select(owner, &[&[&b"ZRANGE"[..]], &args[2..]].concat())?;
+    store(
+        owner,
+        spec,
+        args[1],
+        encode(Kind::Zset, members.iter().map(|(score, name)| (*score, &name[..]))),
+        out,
+    )
+}
+
+/// The members that a read of a sorted set returns. Their scores are looked up, because BYLEX does not allow WITHSCORES, and WITHHASH rounds.
+fn select(owner: &mut Owner, read: &Args) -> Result<Members<Rc<[u8]>>, Fail> {
+    let found = owner.at(owner.shard_of(read[1]), read)?;
+    let names: Vec<&[u8]> = strings(&found).collect();
+    let scores = probe(owner, read[1], Kind::Zset, &names)?;
+    Ok(scores
+        .into_iter()
+        .zip(names)
+        .filter_map(|(score, name)| Some((score?, name.into())))
+        .collect())
+}
 
 pub fn geo(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (name, key_at) = match spec.command {
@@ -28,7 +54,7 @@ pub fn geo(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
     let (key, shard) = (args[key_at], owner.shard_of(args[key_at]));
     let exists = owner.at(shard, &[b"ZCARD", key])?.int() > 0;
     let query = Query::parse_with(spec.command, args, key_at, exists, |member| {
-        Ok(probe(owner, key, Kind::Zset, &[member])?.pop().map(|(score, _)| score))
+        Ok(probe(owner, key, Kind::Zset, &[member])?.pop().flatten())
     })?;
     let kept = (key_at..args.len()).filter(|at| query.store_positions.binary_search(at).is_err());
     let read: Vec<&[u8]> = std::iter::once(name.as_bytes()).chain(kept.map(|at| args[at])).collect();
