@@ -226,6 +226,8 @@ def pressure_after(policy: str, **growth: int) -> Pressure:
 def test_the_pressure_of_each_policy():
     assert pressure_after("allkeys-lfu", evicted=160).value == 0.16
     assert pressure_after("allkeys-lfu", evicted=160, keys=-160).value == 0
+    assert pressure_after("allkeys-lfu", evicted=200, keys=-200, parts=1).value == 0.25, "a collection grew"
+    assert pressure_after("allkeys-lfu", evicted=250, keys=-250, parts=1, used_bytes=-MB // 4).value == 0
     assert pressure_after("allkeys-density", evicted=160, refaults=40).value == 0.05
     assert pressure_after("volatile-lru", evicted=160, eviction_age_ms=500).value == 2
     assert pressure_after("noeviction", out_of_memory=1).value == float("inf")

@@ -30,12 +30,15 @@ class Pressure:
         self._last, self._read_at = header, now
         if last is None:
             return
-        evicted, keys, subkeys, refaults, refused = (
-            header[name] - last[name] for name in ("evicted", "keys", "parts", "refaults", "out_of_memory")
+        evicted, keys, refaults, refused = (
+            header[name] - last[name] for name in ("evicted", "keys", "refaults", "out_of_memory")
         )
+        if header["parts"]:
+            # Large collections grow without new keys, so the growth is converted from bytes.
+            keys = (header["used_bytes"] - last["used_bytes"]) * last["keys"] / max(1, last["used_bytes"])
         decay = math.exp(-seconds / BALANCE_MEMORY_S)
         self._seconds = self._seconds * decay + seconds
-        self._new_keys = max(0.0, self._new_keys * decay + evicted + keys + subkeys)
+        self._new_keys = max(0.0, self._new_keys * decay + evicted + keys)
         self._refaults = self._refaults * decay + max(0, refaults)
         self._evicted_at = now if evicted > 0 else self._evicted_at
         self.lacks_memory = evicted > 0 or refused > 0
