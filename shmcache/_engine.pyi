@@ -47,6 +47,7 @@ MAX_DECISION_SHARDS: Final[int]
 """Only shards with lower numbers take part in transactions over several shards."""
 MIN_MEMORY_BYTES: Final[int]
 SHARE_MINIMUM_DIVISOR: Final[int]
+PACKED_ELEMENT_BYTES_MAX: Final[int]
 """A shard keeps at least this part of its share as its limit."""
 ROOM_DIVISOR: Final[int]
 """A cache has room while its shards leave this part of all memory unneeded."""

@@ -1375,9 +1375,7 @@ SLOT_RANGES_MAX: Final = 8_192
 CONVERSION_SHARD_BYTES: Final = 16 << 20
 """What a shard may grow by while its subkeys move into trees, which reuse the memory that they free."""
 CONVERSION_LEAF_BYTES: Final = 72
-"""And this much for each subkey that stays a leaf of its own."""
-CONVERSION_PACKED_BYTES_MAX: Final = 512
-"""Larger subkeys stay leaves of their own, as do all at an active-active peer."""
+"""And this much for each subkey that stays a leaf of its own: any large one, and all at an active-active peer."""
 PROGRESS_LINE_S: Final = 5.0
 """Between two lines of progress in a log, or where stderr is not a terminal."""
 PROGRESS_SAMPLE_S: Final = 1.0

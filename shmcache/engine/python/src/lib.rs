@@ -145,6 +145,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     export!(module.add, batch: FLAG_TRANSACTION FLAG_READ_ONLY);
     export!(module.add, pool: ROOM_DIVISOR);
     module.add("BOOT_CLOCK", shm::system::CLOCK_BOOTTIME)?;
+    module.add("PACKED_ELEMENT_BYTES_MAX", shm::tree::PACKED_ELEMENT_BYTES_MAX)?;
     module.add("SHARE_MINIMUM_DIVISOR", limit::MINIMUM_DIVISOR)?;
     let (frames, hub) = (PyDict::new(py), PyDict::new(py));
     export!(frames.set_item, header: VERSION SLOT_MAX TRANSACTION READ_ONLY CONTROL ERROR OPTIONS HOST_CLOCK FORWARDED SCRIPTS);

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Mapping
 
+from ...._engine import PACKED_ELEMENT_BYTES_MAX
 from ....errors import NoSpace
-from ....limits import CONVERSION_LEAF_BYTES, CONVERSION_PACKED_BYTES_MAX, CONVERSION_SHARD_BYTES
+from ....limits import CONVERSION_LEAF_BYTES, CONVERSION_SHARD_BYTES
 from ....option_values import format_size
 from ....protocol.attach import header_of
 from ..regions import list_objects
@@ -25,7 +26,7 @@ def check_room(headers: Iterable[Mapping[str, int]], free_bytes: int) -> None:
     for header in headers:
         leaves = header["parts"]
         if not header["node"]:
-            leaves = min(leaves, header["used_bytes"] // CONVERSION_PACKED_BYTES_MAX)
+            leaves = min(leaves, header["used_bytes"] // PACKED_ELEMENT_BYTES_MAX)
         needed += CONVERSION_SHARD_BYTES + leaves * CONVERSION_LEAF_BYTES
     if needed > free_bytes:
         raise NoSpace(
