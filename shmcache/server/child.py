@@ -8,5 +8,10 @@ import sys
 
 from .common.role import fill_role
 
-if __name__ == "__main__":
+
+def main() -> None:
     sys.exit(fill_role(sys.argv[1], sys.argv[2], json.loads(sys.argv[3])))
+
+
+if __name__ == "__main__":
+    main()

@@ -19,7 +19,7 @@ from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION, Directory
 from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
 from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
 
-PROCESS_INTERFACE: Final = 2
+PROCESS_INTERFACE: Final = 3
 """Another number where supervisor and processes of this release and the one before do not fit, whichever is older: another module path in
 `server/supervisor/processes.py`, another command line of `server/child.py`, a setting without which a process cannot start, another report or order.
 """

@@ -91,6 +91,19 @@ def test_a_rolling_restart_to_the_other_release_is_refused(tmp_path, previous, i
         assert (b"with a full restart" in advice) == is_upgrade
 
 
+def test_a_worker_of_the_previous_release_does_not_start_on_trees(tmp_path, previous):
+    installation = Installation(tmp_path, sys.executable)
+    with instance_folder(prefix=installation.prefix) as node:
+        expected = data.fill(node.start())
+        assert not words.shmcache("restart", "--rolling", node.name).returncode
+        installation.install(previous)
+        generation = node.kill_worker(0)
+        wait_until(lambda: "needs_release_0_4" in node.log(), WAIT_S, "the failed start")
+        installation.install(sys.executable)
+        node.wait_healed(0, generation)
+        assert data.state(node) == expected
+
+
 def test_a_new_worker_converts_nothing_under_the_previous_supervisor(tmp_path, previous):
     installation = Installation(tmp_path, previous)
     with instance_folder(prefix=installation.prefix, ephemeral=False) as node:

@@ -77,5 +77,5 @@ def install_hooks():
 # A preloaded server may import this file late.
 if "shmcache.server" in sys.orig_argv:
     os.register_at_fork(after_in_child=install_hooks)
-elif "shmcache.server.child" in sys.orig_argv:
+elif {"shmcache.server.child", "shmcache.server.needs_release_0_4"} & {*sys.orig_argv}:
     install_hooks()
