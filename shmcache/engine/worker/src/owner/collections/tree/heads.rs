@@ -7,11 +7,15 @@ use protocol::Refused;
 use shm::layout::classes::entry_footprint;
 use shm::layout::{tag_of, IndexWord, Kind, Meta, Offset};
 use shm::parts::CollectionId;
-use shm::tree::{collection_of_head, head_key, Head, HEAD_KEY_BYTES, PACKED_ELEMENT_BYTES_MAX};
+use shm::tree::{collection_of_head, head_key, Head, HEAD_KEY_BYTES};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// About what a single leaf's slot takes, or a member in the second tree.
-const GROWTH_BYTES: u64 = 32;
+const SLOT_GROWTH_BYTES: u64 = 32;
+/// Elements that take at most this on average are smaller than in earlier releases.
+const SHRUNK_BYTES_MAX: u64 = 96;
+/// A larger one may be alone in its leaf, and have a larger size class. That adds at most this, and at most a quarter.
+const GROWTH_BYTES_MAX: u64 = 128;
 
 #[derive(Clone, Copy)]
 pub(in crate::owner) struct Stamped {
@@ -113,12 +117,15 @@ impl Owner {
         self.find_head(collection).map_or(0, bytes)
     }
 
-    /// By how much a collection may exceed its size in an earlier release, because its single leaves have slots and its members are
-    /// in two trees. Packed elements take less than they did.
+    /// By how much a collection may exceed its size in an earlier release, because its leaves have headers and slots, and its
+    /// members are in two trees.
     #[inline]
     pub(in crate::owner) fn growth_of(&self, head: &Head) -> u64 {
-        let has_singles = self.keeps_tombstones() || head.bytes > head.tops[0].count() * PACKED_ELEMENT_BYTES_MAX as u64;
-        u64::from(has_singles) * GROWTH_BYTES * (head.tops[0].count() + head.tops[1].count())
+        let count = head.tops[0].count() + if head.kind == Kind::Zset { 0 } else { head.tops[1].count() };
+        if self.keeps_tombstones() {
+            return SLOT_GROWTH_BYTES * (head.tops[0].count() + head.tops[1].count());
+        }
+        u64::from(head.bytes > count * SHRUNK_BYTES_MAX) * (count * GROWTH_BYTES_MAX).min(head.bytes / 4)
     }
 
     /// An unlinked entry for a head; None for an empty one.
