@@ -52,13 +52,15 @@ def test_a_release_is_compared_with_another():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("durability", scaled(["memory"], ["memory", "aof", "ack", "full"]))
+@pytest.mark.parametrize("durability", scaled(["memory"], ["memory", "aof", "ack", "full", "large"]))
 def test_pipelines_are_compared_with_another_release(durability, monkeypatch):
     # Both releases are this one. Without a prefix, their servers start as forks.
     monkeypatch.setattr("shmcache.cli.bench.calls.against._prefix", lambda _: ())
     options = "--pairs", 2, "--pipelines", durability, "--seconds", 0.001, "--json"
     rows = json.loads(bench_in_process("against", sys.executable, *options).stdout)["rows"]
     expected = {"SET (port)"} if durability == "full" else {"SET (port)", "HSET and LPUSH (shm)"}
+    if durability == "large":
+        expected = {"ZINCRBY, server's CPU time"}
     assert expected <= {row["work"] for row in rows if row["ratio"] > 0}
 
 

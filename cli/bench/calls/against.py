@@ -51,6 +51,7 @@ class Durability(StrEnum):
     ACK = "ack"
     FULL = "full"
     PEERS = "peers"
+    LARGE = "large"
 
 
 class Tcp(StrEnum):
@@ -76,7 +77,7 @@ def against(
         typer.Option(
             "--pipelines",
             help="Compare pipelines on four workers instead: in memory, with `--aof always`, with `--ack 1`, "
-            "of new keys in a full cache, or with an active-active peer.",
+            "of new keys in a full cache, with an active-active peer, or on large collections.",
         ),
     ] = None,
     roles: Annotated[
@@ -188,8 +189,10 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
         running.enter_context(temporary.instance(prefix, python, **options))
         if pipelines is Durability.MEMORY:
             command.append(temporary.tcp_endpoint(name))
+        children = psutil.Process(temporary.snapshot_of(name).supervisor_pid).children()
+        if pipelines is Durability.LARGE:
+            command += "large", *(str(child.pid) for child in children)
         if tcp:
-            children = psutil.Process(temporary.snapshot_of(name).supervisor_pid).children()
             router = next(child for child in children if role_of(child) == "router")
             command[-1:] = temporary.tcp_endpoint(name) + query, str(router.pid)
         if pipelines is Durability.ACK:

@@ -1,7 +1,8 @@
 """The client of `shmcache bench against`. It runs by its path in either release, so it uses public API only.
 
 Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port; then "full"
-to fill the cache first, or its TCP URL. If the first URL is a TCP one, the router's pid follows.
+to fill the cache first, "large" and the server's pids, or its TCP URL. If the first URL is a TCP one, the
+router's pid follows.
 It prints a line of JSON that describes it, then answers each input line
 "CALL SECONDS" with the median nanoseconds of one such call.
 The workloads that it shares with `bench cache` come from this directory tree, so both releases run the same.
@@ -23,7 +24,7 @@ from collections.abc import Callable
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
-from itertools import chain, count, repeat
+from itertools import chain, count, cycle, repeat
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -33,6 +34,7 @@ import shmcache
 KEYS = [f"key:{number:012}" for number in range(500)]
 VALUE = bytes(64)
 ROUTER_CPU = ", router's CPU time"
+SERVER_CPU = ", server's CPU time"
 ORDERS = [{"item": key, "count": 2} for key in KEYS]
 SIGNED = "memoize hit, signed dataclass", "memoize hit, signed Pydantic model"
 FIRST_HIT = "import and first hit, CPU time of a new process"
@@ -157,7 +159,7 @@ def single_calls(
     return {name: functools.cache(prepare) for name, prepare in calls.items()}
 
 
-def pipeline_batches(url: str, path: str, full_or_tcp: str = "") -> dict[str, Callable[[], Any]]:
+def pipeline_batches(url: str, path: str, full_or_tcp: str = "", *_pids: str) -> dict[str, Callable[[], Any]]:
     """Each batch is one or two commands per key. The port's requests are encoded beforehand."""
     client, port = shmcache.connect(url), socket.socket(socket.AF_UNIX)
     port.connect(path)
@@ -191,6 +193,15 @@ def pipeline_batches(url: str, path: str, full_or_tcp: str = "") -> dict[str, Ca
     def for_keys(*lines: str) -> list[list[str]]:
         return [line.format(key).split() for key in KEYS for line in lines]
 
+    if full_or_tcp == "large":
+        large = shared("calls.large_commands")
+        for commands in large.fill():
+            by_port(encoded([*commands, ["PING"]]))
+        rows = large.rows(len(KEYS)).items()
+        turns = {name: cycle([[encoded([*one, ["PING"]])] for one in pipelines]) for name, pipelines in rows}
+        return {
+            name + SERVER_CPU: partial(lambda one: map(by_port, next(one)), turns[name]) for name in turns
+        }
     if full_or_tcp == "full":
         sets = encoded([*for_keys("SET ########{} " + "v" * 300), ["PING"]])
         new_keys = (sets.replace(b"########", b"%08d" % number) for number in count())
@@ -259,9 +270,9 @@ def tcp_batches(url: str) -> dict[str, Callable[[], Any]]:
     return found | {name + ROUTER_CPU: found[name] for name in ("SET", "GET")}
 
 
-def router_cpu_ns() -> int:
-    # The clock id of clock_getcpuclockid(3).
-    return time.clock_gettime_ns(~int(sys.argv[2]) << 3 | 2)
+def server_cpu_ns() -> int:
+    """The CPU time of the processes in the arguments, by the clock ids of clock_getcpuclockid(3)."""
+    return sum(time.clock_gettime_ns(~int(pid) << 3 | 2) for pid in sys.argv[2:] if pid.isdigit())
 
 
 def median_ns(batch: Callable[[], Any], seconds: float, clock: Callable[[], int]) -> float:
@@ -300,7 +311,7 @@ def main(directory: str) -> None:
         if call in singles:
             print(single_median_ns(call, singles[call](), float(seconds)), flush=True)
             continue
-        clock = router_cpu_ns if call.endswith(ROUTER_CPU) else time.perf_counter_ns
+        clock = server_cpu_ns if call.endswith((ROUTER_CPU, SERVER_CPU)) else time.perf_counter_ns
         print(median_ns(found[call], float(seconds), clock), flush=True)
 
 

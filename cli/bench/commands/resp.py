@@ -86,8 +86,8 @@ WORKS: Final = {
     "set": Work("SET", None, set_share=1),
     "hgetall": Work("HGETALL of 10 fields", 1.8, f"HGETALL hash:{_ID}", 41),
     "zrange": Work("ZRANGE of 20", 1.5, f"ZRANGE zset:{_ID} 0 19 WITHSCORES", 81),
-    "zrange-large": Work("ZRANGE of 20 in 1,000", 0.5, f"ZRANGE board:{_ID} 0 19 WITHSCORES", 81),
-    "lrange": Work("LRANGE of 10 in 1,000, one client", 0.5, f"LRANGE list:{_ID} 0 9", 21, 100, clients=1),
+    "zrange-large": Work("ZRANGE of 20 in 1,000", 1.4, f"ZRANGE board:{_ID} 0 19 WITHSCORES", 81),
+    "lrange": Work("LRANGE of 10 in 1,000, one client", 1.4, f"LRANGE list:{_ID} 0 9", 21, 100, clients=1),
 }
 ROWS, _PEERS = (*WORKS, "large", "full", "first", "paced"), (*PEERS, MEMCACHED)
 
