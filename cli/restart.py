@@ -25,7 +25,7 @@ def restart(
     rolling: Annotated[bool, typer.Option("--rolling", help="Restart one process at a time while the instance keeps serving. Required.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
+    """Restart all processes of a local instance except the supervisor, one at a time, for example after a patch release."""
     from shmcache.protocol.releases import check_instance
     from shmcache.protocol.shm.directory import Directory
     from shmcache.protocol.wire.supervisor_requests import ask_supervisor

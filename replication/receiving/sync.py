@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from operator import ge
 
-from shmcache.compat.previous import cannot_read_backlog
 from shmcache.errors import ResponseError
 from shmcache.limits import SLICE_BYTES, SLICE_BYTES_MAX, SLICES_IN_FLIGHT, SLICES_UNAPPLIED_BYTES_MAX
 from shmcache.protocol.shm.replication import Completeness
@@ -129,7 +128,7 @@ class Sync:
 
     def restart(self, number: int, error: Exception) -> None:
         """After a refused request. If the upstream's log was overrun, only this shard takes a full sync."""
-        if not isinstance(error, ResponseError) or not (error.code == "GONE" or cannot_read_backlog(error)):
+        if not isinstance(error, ResponseError) or error.code != "GONE":
             raise LinkError(f"full sync of shard {number}: {error}" if number in self.copies else str(error))
         if self._node.state.merges and not self.copies:
             raise Resync(f"log overrun in shard {number}")

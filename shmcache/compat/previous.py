@@ -15,8 +15,3 @@ def flags_heartbeats(release: int) -> bool:
 def records_version(release: int) -> int:
     """The newest version of log records that all workers of an instance can apply."""
     return RECORDS_VERSION if release > _PREVIOUS else 3
-
-
-def cannot_read_backlog(error: Exception) -> bool:
-    """Whether an upstream that was downgraded has failed at a splice in its own write log."""
-    return "its kind is unknown" in str(error)
