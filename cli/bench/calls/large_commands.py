@@ -67,7 +67,7 @@ def rows(commands: int) -> dict[str, list[Pipeline]]:
     chance = random.Random(1)
 
     def pipeline(lines: list[str], number: int) -> Pipeline:
-        # Each element comes twice in a round, with different values, so that no write repeats the previous one.
+        # Each element comes twice in a round, with different values, so that every write changes it.
         places = random.Random(number % (_PIPELINES // 2))
         all_words = [
             _words(chance, places.randrange(COLLECTIONS), places.randrange(ELEMENTS))
