@@ -16,7 +16,7 @@ from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from tests.packaging.test_last_release import CONTENTS, PROGRAM
 from tests.replication.pairs import role, status, wait_equal
 from tests.support import words
-from tests.support.instance import instance_folder, running_instance, wait_until
+from tests.support.instance import instance_folder, remove_objects, running_instance, wait_until
 from tests.support.releases import LATEST, TOO_OLD, Installation, output, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
 
@@ -133,11 +133,11 @@ def test_a_primary_and_its_forwarding_replica_are_upgraded_as_the_manual_says(ol
 
 @too_old
 def test_a_connected_client_refuses_it_after_a_downgrade(old):
-    with instance_folder(workers=1, layout=1, ephemeral=False) as node:
+    with instance_folder(workers=1, ephemeral=False) as node:
         with shmcache.connect(node.start().tcp, db=1, timeout=WAIT_S) as client:
             assert client.set("key", "value")
             assert node.stop() == 0
-            del node.options["layout"]
+            remove_objects(node.name)
             node.prefix = served_by(old)
             node.start()
             with pytest.raises(ReleaseMismatch, match=REMEDY):
