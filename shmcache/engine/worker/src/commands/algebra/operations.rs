@@ -3,7 +3,7 @@
 //! An intersection reads its smallest source in pages, a difference its first, and both look these members up in the others.
 
 use super::request::{finite_or_zero, Operation, Options, Request};
-use crate::owner::collections::score_sort;
+use crate::commands::zsets::changes::sort;
 use protocol::reply::{ReplyRoom, Sink};
 use protocol::Fail;
 use reads::zset_view::write_one;
@@ -25,7 +25,7 @@ pub type Members<Name> = Vec<(f64, Name)>;
 
 /// The keys of a command, by their position. They do not change while it runs.
 pub trait Sources {
-    type Name: Borrow<[u8]> + Clone + Eq + Hash;
+    type Name: Borrow<[u8]> + Clone + Ord + Hash;
     type Cursor;
 
     fn size(&self, at: usize) -> usize;
@@ -81,9 +81,7 @@ pub fn combine<S: Sources>(
         return Ok(None);
     }
     if request.kind == Kind::Zset {
-        all.sort_by(|one, other| {
-            (score_sort(one.0).cmp(&score_sort(other.0))).then_with(|| one.1.borrow().cmp(other.1.borrow()))
-        });
+        sort(&mut all);
     }
     if request.stores {
         return Ok(Some(all));

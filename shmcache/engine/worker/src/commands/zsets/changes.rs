@@ -67,8 +67,8 @@ impl Outcome {
 }
 
 /// In the order of a sorted set.
-pub fn sort(all: &mut [Scored]) {
-    all.sort_by(|one, other| score_sort(one.0).cmp(&score_sort(other.0)).then_with(|| one.1.cmp(other.1)));
+pub fn sort<Name: Ord>(all: &mut [(f64, Name)]) {
+    all.sort_by(|one, other| score_sort(one.0).cmp(&score_sort(other.0)).then_with(|| one.1.cmp(&other.1)));
 }
 
 pub fn element_of((score, member): Scored) -> Element {

@@ -121,10 +121,10 @@ impl Owner {
     /// members are in two trees.
     #[inline]
     pub(in crate::owner) fn growth_of(&self, head: &Head) -> u64 {
-        let count = head.tops[0].count() + if head.kind == Kind::Zset { 0 } else { head.tops[1].count() };
         if self.keeps_tombstones() {
             return SLOT_GROWTH_BYTES * (head.tops[0].count() + head.tops[1].count());
         }
+        let count: u64 = head.tops[..head.element_trees()].iter().map(|top| top.count()).sum();
         u64::from(head.bytes > count * SHRUNK_BYTES_MAX) * (count * GROWTH_BYTES_MAX).min(head.bytes / 4)
     }
 
