@@ -65,6 +65,13 @@ fn take_flagged<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
     Some((rest.split_off(..(number >> 1) as usize)?, number & 1 == 1))
 }
 
+/// A stream entry's ms and sequence number.
+#[inline(always)]
+fn take_id(rest: &mut &[u8], base_ms: u64) -> Option<(u64, u64)> {
+    let (zigzag, sequence) = (take_number(rest)?, take_number(rest)?);
+    Some((base_ms.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg()), sequence))
+}
+
 #[inline]
 fn put_flagged(string: &[u8], flag: bool, out: &mut Vec<u8>) {
     put_number((string.len() as u64) << 1 | u64::from(flag), out);
@@ -259,8 +266,7 @@ impl<'a> Leaf<'a> {
     }
 
     fn entry_name(&self, mut numbers: &[u8]) -> [u8; ENTRY_NAME_BYTES] {
-        let [zigzag, sequence] = [(); 2].map(|()| take_number(&mut numbers).unwrap_or(0));
-        let ms = self.base_ms().wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
+        let (ms, sequence) = take_id(&mut numbers, self.base_ms()).unwrap_or_default();
         let mut name = [0; ENTRY_NAME_BYTES];
         name[1..].copy_from_slice(&(u128::from(ms) << 64 | u128::from(sequence)).to_be_bytes());
         name
@@ -351,8 +357,9 @@ impl<'a> Leaf<'a> {
             Format::Members => with(Format::Members).find_hashed(key, needs_place),
             Format::Fields => with(Format::Fields).find_hashed(key, needs_place),
             Format::ScoresByMember => with(Format::ScoresByMember).find_hashed(key, needs_place),
-            Format::Scores => with(Format::Scores).find_ordered(key),
-            Format::Chunks | Format::Entries | Format::Groups => self.find_ordered(key),
+            Format::Scores => with(Format::Scores).find_ordered(key, (0, 0)),
+            Format::Entries => self.find_ordered(key, self.skip_entries(key).ok_or(Torn)?),
+            Format::Chunks | Format::Groups => self.find_ordered(key, (0, 0)),
         }
     }
 
@@ -378,9 +385,23 @@ impl<'a> Leaf<'a> {
         })
     }
 
+    /// The bytes and the number of the stream entries whose ids are less than the key's. A leaf has hundreds, so none is decoded.
+    fn skip_entries(&self, key: Key) -> Option<(usize, u64)> {
+        let (base_ms, id, mut rest, mut count) = (self.base_ms(), (key.sort, number_at(key.name, 9)), self.items, 0);
+        while !rest.is_empty() {
+            let mut next = rest;
+            if take_id(&mut next, base_ms)? >= id {
+                break;
+            }
+            take_flagged(&mut next)?;
+            (rest, count) = (next, count + 1);
+        }
+        Some((self.items.len() - rest.len(), count))
+    }
+
+    /// The search begins at the offset `at`, after `before` ranks.
     #[inline(always)]
-    fn find_ordered(&self, key: Key) -> Result<Place, Torn> {
-        let (mut at, mut before) = (0, 0);
+    fn find_ordered(&self, key: Key, (mut at, mut before): (usize, u64)) -> Result<Place, Torn> {
         while at < self.items.len() {
             let (item, end) = self.item_at(at)?;
             match self.with_key(&item, |own| if own.sort < key.sort { Ordering::Less } else { own.cmp(&key) }) {
