@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import time
 
 import pytest
 
@@ -263,3 +264,30 @@ def test_every_command_works_on_a_root_without_subkeys(peers, kind):
         run(a, command)
         heal(a, b)
         assert read(a, KEY) == read(b, KEY), command
+
+
+def test_a_sync_deletes_the_members_of_a_huge_set_in_slices():
+    with Site(1) as site:
+        for key, count in (("huge", 20_000), ("other", 300)):
+            site("SADD", key, *range(count))
+        owner, slots, seen = site.owners[0], site.bitmaps[0], [[1, 0, 1 << 46]]
+        assert owner.mark_seen(0, slots, seen, 10**7) == 0
+        site("SADD", "huge", "new")
+        cursor, counts = 0, []
+        while cursor or not counts:
+            cursor, deleted = owner.sweep_seen(cursor, slots, seen, 10**7)
+            counts.append(deleted)
+        assert max(counts) < 1000
+        assert (site("SMEMBERS", "huge"), site("EXISTS", "other")) == ([b"new"], 0)
+        owner.verify()
+
+
+def test_a_deletion_of_a_huge_set_keeps_a_concurrent_member(peers):
+    a, b = peers
+    a("SADD", KEY, *range(3000))
+    heal(a, b)
+    a("DEL", KEY)
+    time.sleep(0.002)
+    b("SADD", KEY, "new")
+    heal(a, b)
+    assert [site("SMEMBERS", KEY) for site in peers] == [[b"new"]] * 2

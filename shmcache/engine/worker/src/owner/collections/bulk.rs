@@ -12,6 +12,8 @@ use shm::tree::{Element, Head};
 
 /// So many names are copied at a time.
 pub(super) const SLICE: usize = 256;
+/// A search for elements to remove yields at most one in so many of a huge collection.
+const SLICES: usize = 64;
 
 /// The origin of packed elements in a conflict. Peers write none, so they are older than all their writes.
 const PACKED: Origin = Origin { stamp: 0, node: 0 };
@@ -61,34 +63,47 @@ impl Owner {
         !each_element(&self.map, &self.head_at(head).head, |_, single| !is_covered(single))
     }
 
-    fn names_where(&self, head: &Head, mut wanted: impl FnMut(Option<Offset>) -> bool) -> Vec<Vec<u8>> {
-        let mut names = Vec::new();
-        each_element(&self.map, head, |element, single| {
+    /// The names of the first wanted elements, and whether those are all. Each call searches from the start, so a slice grows
+    /// with the collection: changing its elements takes about as long as finding them.
+    fn slice_where(&self, head: &Head, mut wanted: impl FnMut(Option<Offset>) -> bool) -> (Vec<Vec<u8>>, bool) {
+        let (mut names, most) = (
+            Vec::new(),
+            SLICE.max(head.tops[0].count().max(head.tops[1].count()) as usize / SLICES),
+        );
+        let is_all = each_element(&self.map, head, |element, single| {
             names.extend(wanted(single).then(|| element.name.to_vec()));
-            true
+            names.len() < most
         });
-        names
+        (names, is_all)
     }
 
     /// Remove the elements that are older than `origin`, without records. With `buries`, each leaves a tombstone.
     pub(in crate::owner) fn remove_older(&mut self, id: CollectionId, origin: Origin, buries: bool) {
-        let Some(found) = self.find_head(id) else { return };
+        while !self.remove_some_older(id, origin, buries) {}
+    }
+
+    /// A slice of that work. Returns whether it was the last.
+    pub(super) fn remove_some_older(&mut self, id: CollectionId, origin: Origin, buries: bool) -> bool {
+        let Some(found) = self.find_head(id) else { return true };
         let is_all = || self.collections.is_older(id, origin.stamp) || !self.has_element(found.offset, |own| own >= origin);
         if !buries && is_all() {
-            return self.unlink(&found);
+            self.unlink(&found);
+            return true;
         }
         let head = self.head_at(found.offset).head;
-        let names = self.names_where(&head, |single| {
+        let (names, is_last) = self.slice_where(&head, |single| {
             single.map_or(PACKED, |single| self.origin_at(single)) < origin
         });
         let write = ElementWrite::new(if buries { origin } else { PACKED }, Effect::Delete, 0, buries);
-        if !names.iter().all(|name| {
+        let remove = |name: &Vec<u8>| {
             self.write_element((id, head.kind, name), None, write, Route::Unlogged)
                 .is_ok()
-        }) {
+        };
+        if !names.iter().all(remove) {
             // On a full /dev/shm, the newer elements are evicted with them.
             self.find_head(id).iter().for_each(|found| self.unlink(found));
         }
+        is_last
     }
 
     /// Set or clear the stale flags of the single leaves below a head, as far as `wanted` holds.
@@ -101,11 +116,17 @@ impl Owner {
         leaves.into_iter().for_each(|single| self.map.set_stale(single, is_stale));
     }
 
-    /// Delete the stale elements below a head for which `wanted` holds. Returns their number.
-    pub(in crate::owner) fn erase_stale_leaves(&mut self, head: Offset, effect: Effect, wanted: impl Fn(Origin) -> bool) -> u64 {
+    /// Delete a slice of the stale elements below a head for which `wanted` holds, and count them. False if more can be deleted.
+    pub(in crate::owner) fn erase_stale_leaves(
+        &mut self,
+        head: Offset,
+        effect: Effect,
+        wanted: impl Fn(Origin) -> bool,
+        deleted: &mut u64,
+    ) -> bool {
         let (id, head) = (self.collection_at(head), self.head_at(head).head);
         let is_wanted = |single: Offset| self.map.meta(single).is_stale() && wanted(self.origin_at(single));
-        let names = self.names_where(&head, |single| single.is_some_and(is_wanted));
+        let (names, is_last) = self.slice_where(&head, |single| single.is_some_and(is_wanted));
         let erase = |name: &&Vec<u8>| {
             let Some(leaf) = self.single_leaf(id, name) else {
                 return false;
@@ -118,7 +139,9 @@ impl Owner {
             let write = ElementWrite::new(origin, effect, 0, false);
             self.write_element((id, head.kind, name), None, write, Route::Direct).is_ok()
         };
-        names.iter().filter(erase).count() as u64
+        let count = names.iter().filter(erase).count();
+        *deleted += count as u64;
+        is_last || count == 0
     }
 
     /// At a new active-active peer: make each element of a collection a single leaf. It gets the head's stamp, which is older than
@@ -134,7 +157,12 @@ impl Owner {
             0,
             false,
         );
-        for name in &self.names_where(&stamped.head, |single| single.is_none()) {
+        let mut names = Vec::new();
+        each_element(&self.map, &stamped.head, |element, single| {
+            names.extend(single.is_none().then(|| element.name.to_vec()));
+            true
+        });
+        for name in &names {
             let copy = |element: Element| (element.value.to_vec(), element.deadline, element.is_chunk);
             let old = self.with_trees(self.head(id, stamped.head.kind), |trees| trees.get(name, copy));
             if let Some((ref value, deadline, is_chunk)) = old {

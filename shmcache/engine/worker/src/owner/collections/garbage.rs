@@ -87,14 +87,12 @@ impl Owner {
                     Some(head) => self.unlink(&head),
                     None => self.collections.by_id.remove(&id),
                 },
-                stamp => self.remove_older(
-                    id,
-                    Origin {
-                        stamp: stamp + 1,
-                        node: 0,
-                    },
-                    false,
-                ),
+                stamp => {
+                    let (stamp, node) = (stamp + 1, 0);
+                    if !self.remove_some_older(id, Origin { stamp, node }, false) {
+                        self.collections.dying.push_front(id);
+                    }
+                }
             }
             if self.free_garbage() || self.used_bytes() < before {
                 return true;

@@ -126,7 +126,12 @@ impl Owner {
                     search.has_dropped |= self.drop_word(search.bucket, word, search.stage);
                 }
                 if search.stage == Stage::SubkeysOfCurrentRoots {
-                    search.has_dropped |= self.sweep_leaves(search.bucket, search.slots.bytes(), Effect::Delete, |_| true) > 0;
+                    let mut deleted = 0;
+                    let is_done = self.sweep_leaves(search.bucket, search.slots.bytes(), Effect::Delete, |_| true, &mut deleted);
+                    search.has_dropped |= deleted > 0;
+                    if !is_done {
+                        continue;
+                    }
                 }
                 search.bucket += 1;
                 continue;

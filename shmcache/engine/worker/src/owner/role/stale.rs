@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 /// A walk over the index checks its time budget after this many buckets.
 const SLICE_BUCKETS: u64 = 64;
 const BUCKETS_AHEAD: u64 = 2;
+/// A cursor has this bit if its bucket is unfinished, because bucket 0 alone would mean the end of the walk.
+const AGAIN: u64 = 1 << 62;
 /// After each step of a walk over the index, the index does not shrink for this long, so the walk's cursor stays valid.
 pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
@@ -69,14 +71,14 @@ impl Owner {
         self.set_time();
         let mut deleted = 0;
         let first = if self.role.has_no_stale { u64::MAX } else { cursor };
-        let next = self.walk_buckets(first, budget, |owner, bucket| {
+        let next = self.walk_in_slices(first, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, Meta::is_stale) {
                 if let Some(found) = owner.found_word(bucket, word) {
                     owner.erase_stale(&found);
                     deleted += 1;
                 }
             }
-            deleted += owner.sweep_leaves(bucket, scope, Effect::Delete, |_| true);
+            owner.sweep_leaves(bucket, scope, Effect::Delete, |_| true, &mut deleted)
         });
         if next == 0 {
             self.collections.set_syncing(scope, false);
@@ -120,7 +122,7 @@ impl Owner {
     pub fn sweep_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;
-        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+        let next = self.walk_in_slices(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), Meta::is_stale) {
                 if let Some(found) = owner
                     .found_word(bucket, word)
@@ -130,7 +132,13 @@ impl Owner {
                     deleted += 1;
                 }
             }
-            deleted += owner.sweep_leaves(bucket, simplified(scope), Effect::Evicted, |origin| seen.has(origin));
+            owner.sweep_leaves(
+                bucket,
+                simplified(scope),
+                Effect::Evicted,
+                |origin| seen.has(origin),
+                &mut deleted,
+            )
         });
         self.publish_gauges();
         (next, deleted)
@@ -142,18 +150,26 @@ impl Owner {
         self.keeps_tombstones() && self.map.meta(word.offset()).is_head() && !self.has_element(word.offset(), is_packed)
     }
 
-    /// Delete such elements below the heads of a bucket, and return their number.
-    pub(super) fn sweep_leaves(&mut self, bucket: u64, scope: &[u8], effect: Effect, wanted: impl Fn(Origin) -> bool) -> u64 {
+    /// Delete a slice of such elements below each head of a bucket, and count them. Returns whether none are left.
+    pub(super) fn sweep_leaves(
+        &mut self,
+        bucket: u64,
+        scope: &[u8],
+        effect: Effect,
+        wanted: impl Fn(Origin) -> bool,
+        deleted: &mut u64,
+    ) -> bool {
         if !self.keeps_tombstones() {
-            return 0;
+            return true;
         }
         let heads = self.words_where(bucket, scope, Meta::is_head).into_iter();
-        let ids: Vec<_> = heads.map(|word| self.collection_at(word.offset())).collect();
-        let sweep = |id| {
-            self.find_head(id)
-                .map_or(0, |head| self.erase_stale_leaves(head.offset, effect, &wanted))
-        };
-        ids.into_iter().map(sweep).sum()
+        let (ids, mut is_done): (Vec<_>, _) = (heads.map(|word| self.collection_at(word.offset())).collect(), true);
+        for id in ids {
+            if let Some(head) = self.find_head(id) {
+                is_done &= self.erase_stale_leaves(head.offset, effect, &wanted, deleted);
+            }
+        }
+        is_done
     }
 
     /// Whether even an older record replaces this entry: it is stale, and the shard is no active-active peer.
@@ -176,11 +192,22 @@ impl Owner {
     }
 
     pub(super) fn walk_buckets(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64)) -> u64 {
+        self.walk_in_slices(cursor, budget, |owner, bucket| {
+            visit(owner, bucket);
+            true
+        })
+    }
+
+    /// The same, but if `visit` returns false, the step ends and the next one visits that bucket again.
+    fn walk_in_slices(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64) -> bool) -> u64 {
         let begun = Instant::now();
-        let mut bucket = cursor;
+        let (mut bucket, mut again) = (cursor & !AGAIN, 0);
         while bucket < self.index.state.buckets() {
             self.prefetch_walk(bucket);
-            visit(self, bucket);
+            if !visit(self, bucket) {
+                again = AGAIN;
+                break;
+            }
             bucket += 1;
             if bucket.is_multiple_of(SLICE_BUCKETS) && begun.elapsed() >= budget {
                 break;
@@ -188,7 +215,7 @@ impl Owner {
         }
         if bucket < self.index.state.buckets() {
             self.walked_until_ms = now_ms() + STEP_WAIT_MS;
-            bucket
+            bucket | again
         } else {
             // The index still must not shrink: each upstream shard has its own walk, and another may be between two steps.
             0
