@@ -1,4 +1,7 @@
-"""A primary, its replica and that replica's replica, and the faults that strike them."""
+"""A primary, its replica and that replica's replica, and the faults that strike them.
+
+The first two can be active-active peers instead, of which only the first gets writes.
+"""
 
 import contextlib
 import os
@@ -11,11 +14,12 @@ from shmcache import _engine
 from shmcache.errors import LayoutMismatch
 from shmcache.protocol.shm.full_syncs import FullSyncs
 from shmcache.replication.shipping import OwnLogs
+from tests.atomicity import audit
 from tests.atomicity.clients import Port, Refused
 from tests.atomicity.workloads import HASH_TAG
 from tests.chaos.fail_points import FailPoints
 from tests.replication import pairs
-from tests.support.instance import wait_until
+from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
 
 NODES = ("primary", "replica", "second replica")
@@ -28,13 +32,15 @@ SETTLE_S_MAX = 30
 
 
 class Chain:
-    def __init__(self, stack, workers, chance):
+    def __init__(self, stack, workers, chance, has_peers=False):
+        self.has_peers, addresses = has_peers, [f"tcp://127.0.0.1:{free_port()}" for _ in range(2)]
         self.nodes, self._points, self._chance = [], [], chance
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmc-oracle-")))
         self.data_dir = self.folder / "data"
-        for count in workers:
+        for number, count in enumerate(workers):
             hooks = Path(tempfile.mkdtemp(dir=self.folder))
             self._points.append(FailPoints(hooks, POINTS))
+            audit.add_hook(self._points[-1])
             options = {
                 "workers": count,
                 "memory": f"{MEMORY_MB}MB",
@@ -46,20 +52,23 @@ class Chain:
                 "log_level": "info",
                 "environment": {"PYTHONPATH": str(hooks)},
             }
-            if self.nodes:
-                node = pairs.replica(self.nodes[-1], **options)
-            else:
-                node = pairs.primary(**options, data_dir=self.data_dir, aof="everysec", snapshot_keep=1)
+            if number == 0:
+                options |= {"data_dir": self.data_dir, "aof": "everysec", "snapshot_keep": 1}
+            if has_peers and number < 2:
+                options |= {"node": number + 1, "listen": addresses[number], "peers": addresses[1 - number]}
+            is_replica = number > has_peers
+            node = pairs.replica(self.nodes[-1], **options) if is_replica else running_instance(**options)
             self.nodes.append(stack.enter_context(node))
         self.primary = self.nodes[0]
         self.resets = [0] * len(self.nodes)
         """Odd from a stop until the first sync has begun. Until then a replica is an empty cache."""
 
-    def wait_equal(self):
+    def wait_equal(self, is_full=False):
         for replica in self.nodes[1:]:
             pairs.wait_caught_up(replica)
         # A killed worker can leave elements of a deleted collection behind, which no read finds.
-        pairs.wait_equal(*self.nodes, seconds=SETTLE_S_MAX, keys_only=True)
+        # A full peer's evictions are not replicated to the other peer.
+        pairs.wait_equal(*self.nodes[is_full and self.has_peers :], seconds=SETTLE_S_MAX, keys_only=True)
 
     def sync_marks(self):
         """For each replica, its relay's pid and the number of shards that this relay has synced."""
@@ -69,6 +78,10 @@ class Chain:
     def syncs_since(self, marks):
         """For each replica, whether it has had a full sync."""
         return [new != old and new[1] > 0 for old, new in zip(marks, self.sync_marks(), strict=True)]
+
+    def heap_faults(self):
+        for name, node, points in zip(NODES, self.nodes, self._points, strict=True):
+            yield from ((name, fault) for fault in audit.faults(node, points))
 
     def deaths_at_points(self):
         return sum(points.died_at().total() for points in self._points)
@@ -109,9 +122,9 @@ class Chain:
                     port.transaction([["SET", key, self._chance.randbytes(64) * 8192], ["DEL", key]])
         with ThreadPoolExecutor(1) as pool:
             started = pool.submit(node.start)
-            if is_empty:
+            if is_empty and not self.has_peers:
                 wait_until(lambda: _has_begun_a_sync(node), 60, "the first sync", pause_s_max=0.002)
-                self.resets[number] += 1
+            self.resets[number] += is_empty
             started.result()
         pairs.wait_caught_up(node)
         return f"sync of the {'empty ' * is_empty}{NODES[number]}"

@@ -3,7 +3,8 @@
     python -m tests.atomicity.oracle --observations 1000000 --kills 500 --syncs 100 --copies 60
 
 Workloads take turns. In each turn one writer and all observers run, perhaps with a fault. Every workload has
-a turn with each worker count, and the turns continue until the targets are reached.
+a turn with each worker count, and the turns continue until the targets are reached. After each turn, every
+worker checks its heap for leaked pages.
 """
 
 import argparse
@@ -29,9 +30,9 @@ WORKERS = {1: (1, 3, 8), 3: (3, 8, 1), 8: (8, 1, 3)}
 
 
 class Oracle:
-    def __init__(self, stack, workers, chance, tally):
+    def __init__(self, stack, workers, chance, tally, has_peers):
         self._workers, self._chance, self._tally = workers, chance, tally
-        self._chain = Chain(stack, workers, chance)
+        self._chain = Chain(stack, workers, chance, has_peers)
         self._writer = traffic.Writer(self._chain.primary, chance, tally.events)
         stack.callback(self._writer.port.close)
         self._observers = list(traffic.observers(self._chain))
@@ -85,7 +86,12 @@ class Oracle:
         if fault == "copies":
             witnesses += [(one, 0) for one in disk.observe_files(chain, states, self._workers[1])]
         for witness, node in witnesses:
-            witness.report(tally, label, has_synced=any(synced[:node]))
+            has_synced = any(synced[:node])
+            # A peer serves reads during its sync, and gets cross-shard writes in parts.
+            if not (chain.has_peers and node and (has_synced or not workload.has_one_key)):
+                witness.report(tally, label, has_synced)
+        for node, fault in chain.heap_faults():
+            tally.add_finding(workload.name, node, f"heap ({label})", fault)
         writer.port.call("FLUSHALL")
         chain.wait_equal()
 
@@ -102,7 +108,7 @@ class Oracle:
         return self._states[workload.name]
 
     def _settle(self, states):
-        self._chain.wait_equal()
+        self._chain.wait_equal(states.workload.is_full)
         # The digests cover neither elements nor function libraries.
         ports = [one.client for one in self._observers if one.name.endswith("port")]
         wait_until(lambda: states.is_same_at(ports), SETTLE_S_MAX, "all nodes give the same replies")
@@ -121,13 +127,13 @@ class Oracle:
         return "no fault"
 
 
-def run(tally, workers, pattern="", **targets):
+def run(tally, workers, pattern="", has_peers=False, **targets):
     """Divide the targets among the chains, each of which is given by its three worker counts."""
     workloads = [workload for workload in WORKLOADS if re.search(pattern, workload.name)]
     assert workloads, f"no workload matches {pattern}"
     for number, counts in enumerate(workers, 1):
         with contextlib.ExitStack() as stack:
-            oracle = Oracle(stack, counts, random.Random(f"{run_seed()} {counts}"), tally)
+            oracle = Oracle(stack, counts, random.Random(f"{run_seed()} {counts}"), tally, has_peers)
             oracle.run(workloads, {name: total * number // len(workers) for name, total in targets.items()})
 
 
@@ -136,6 +142,7 @@ def main():
     parser.add_argument("--seed", type=int, default=run_seed())
     parser.add_argument("--workers", type=int, nargs="+", choices=WORKERS, default=list(WORKERS))
     parser.add_argument("--workloads", default="", help="a regular expression for their names")
+    parser.add_argument("--peers", action="store_true", help="the first two nodes are active-active peers")
     targets = {"observations": 0, "kills": 30, "syncs": 6, "copies": 6}
     for name, default in targets.items():
         parser.add_argument(f"--{name}", type=int, default=default, help=f"at least; default {default}")
@@ -146,7 +153,7 @@ def main():
     tally = Tally()
     try:
         targets = {name: getattr(options, name) for name in targets}
-        run(tally, [WORKERS[count] for count in options.workers], options.workloads, **targets)
+        run(tally, [WORKERS[count] for count in options.workers], options.workloads, options.peers, **targets)
     finally:
         print(tally)
     return 1 if tally.findings else 0

@@ -45,3 +45,12 @@ def test_readers_see_only_states_between_commands():
     live = [f"{way} pipeline" for way in ("port", "shm", "tcp")]
     live += [f"{node} {way}" for node in ("primary", "replica", "second replica") for way in ("port", "shm")]
     assert not [name for name in (*live, *disk.OBSERVERS) if not tally.observations[name]]
+
+
+@pytest.mark.slow
+def test_readers_at_peers_see_only_such_states_of_one_key():
+    tally = Tally()
+    oracle.run(tally, [(1, 2, 1)], "^(SREM|XTRIM)$", has_peers=True, kills=1, syncs=1)
+    if tally.findings:
+        raise CheckFailed(str(tally))
+    assert tally.observations["replica shm"]

@@ -30,6 +30,12 @@ class Workload:
     needs_wait: bool = False
     """Whether the first read depends on WAIT, which does not cover a replica's replica."""
 
+    @property
+    def has_one_key(self):
+        """Whether the reads concern only the key `{k}`, which no write moves between databases."""
+        keys = {word for read in self.reads for word in read.split()[1:2]}
+        return keys == {HASH_TAG} and not any("other" in read for read in self.reads) and self.name != "MOVE"
+
 
 def each(template, numbers):
     return " ".join(template.replace("#", f"{number:05}") for number in numbers)
