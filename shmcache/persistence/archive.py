@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from obstore.store import ClientConfig
 
 _TEXT_MAX: Final = 300
+_REQUEST_DETAILS: Final = re.compile(r"(\?\S*)? in [\d.]+\w+(, after \d+ retries.*? )?(?= - )")
 _CODES: Final = {
     "NoSuchBucket": "there is no such bucket",
     "AccessDenied": "access denied",
@@ -189,5 +190,10 @@ def _text(error: BaseException) -> str:
     code = re.search(r"<Code>(\w+)</Code>", text)
     if code and code[1] in _CODES:
         return _CODES[code[1]]
-    lines = text.split("\n\n")[0].splitlines()
-    return (lines[0] if lines else type(error).__name__)[:_TEXT_MAX]
+    first, *details = text.splitlines() or [type(error).__name__]
+    line = _REQUEST_DETAILS.sub("", first)
+    if "HTTP error" in line and details:
+        # Only the innermost part of obstore's debug output has the cause, such as a refused connection.
+        innermost = max(reversed(details), key=lambda one: len(one) - len(one.lstrip()))
+        line += ": " + re.sub(r"^\w+: ", "", innermost.strip()).strip('",')
+    return line if len(line) <= _TEXT_MAX else f"{line[: _TEXT_MAX // 3]} ... {line[_TEXT_MAX // 3 - _TEXT_MAX :]}"

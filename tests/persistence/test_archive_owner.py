@@ -16,6 +16,7 @@ from shmcache.persistence.lifecycle.markers import Standing, archive_standing
 from tests.persistence.calls import execute, keeper_call
 from tests.support.instance import remove_objects, running_instance, wait_until
 from tests.support.object_store import BUCKET, s3_server
+from tests.support.ports import free_port
 from tests.support.words import in_process
 
 DAY_MS = 86_400_000
@@ -192,3 +193,16 @@ def test_a_replacement_says_that_it_waits_for_the_former_owner(tmp_path, capsys)
         wait_until(lambda: "former owner" in str(in_process(capsys, "status", production.name)))
         production.stop()
         assert "former owner" in production.log()
+
+
+def test_an_unreachable_store_is_reported_with_its_cause(monkeypatch):
+    variables = {
+        "ENDPOINT": f"http://127.0.0.1:{free_port()}",
+        "ACCESS_KEY_ID": "a",
+        "SECRET_ACCESS_KEY": "b",
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    with pytest.raises(ArchiveError, match=r"Connection refused$") as failure:
+        read_heartbeats(Archive(f"s3://{BUCKET}/{'long/' * 60}name", retries=1))
+    assert "retry_timeout" not in str(failure.value)
