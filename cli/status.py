@@ -215,9 +215,12 @@ def _reachable(endpoints: list[str]) -> str:
 
 
 def _addresses(found: dict[str, Any]) -> list[str]:
-    """The URLs that `connect` takes, and the hub's sockets. The internal sockets are only in the JSON."""
+    """The URLs that `connect` takes, the other ports, and the hub's sockets. The internal sockets are only in the JSON."""
     routers = [endpoint for endpoint in found["router_endpoints"] if endpoint.startswith("tcp://")]
     lines = [f"  url     shm://{found['instance']}", f"  router  {_reachable(routers) or 'no TCP address'}"]
+    for port in sorted(found.get("ports", ()), key=lambda port: port["serves"]):
+        what, _, how = port["serves"].replace("RESP", "redis").partition(" ")
+        lines.append(f"  {what.lower():<7} {shown(port['address'])} {how}".rstrip())
     if found.get("hub_pid") and (hub := found["hub_endpoints"]):
         # The directory lists a control socket, then a message socket, for each transport.
         lines += [f"  hub     ZeroMQ SUB sockets: {_reachable(hub[1::2])}", f"          ZeroMQ requests: {_reachable(hub[::2])}"]

@@ -17,6 +17,7 @@ import shmcache
 from shmcache.cli import status
 from shmcache.protocol.wire.channels import CHANNEL, topic_of
 from tests.support.instance import running_instance, wait_until
+from tests.support.ports import free_port
 from tests.support.words import in_process, refused
 
 
@@ -120,6 +121,14 @@ def test_stats_shows_the_busiest_few_channels(run, client):
     text = run("stats", "--timeout", 60).stdout.decode()
     assert re.findall(r"task-(\d+)", text) == ["32", "31", "30", "29", "28"]
     assert len(json.loads(run("stats", "--json", "--timeout", 60).stdout)["hub"]["by_channel"]) >= 33
+
+
+def test_status_shows_the_redis_port_and_the_page_without_its_token(capsys):
+    with running_instance(workers=1, memory="64MB", resp="0", page=free_port()) as instance:
+        text = in_process(capsys, "status", instance.name).stdout.decode()
+        page = json.loads(in_process(capsys, "page", instance.name, "--json").stdout)
+        assert f"\n  redis   127.0.0.1:{instance.resp_port}\n" in text
+        assert f"\n  page    port {page['port']} " in text and page["token"] not in text
 
 
 def test_every_address_of_status_works(run, instance, client):

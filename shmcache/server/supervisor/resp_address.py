@@ -78,17 +78,15 @@ def _hold(held: ExitStack, found: socket.socket) -> socket.socket:
     return found
 
 
-def addresses(ported: Sequence[GatewaySettings]) -> str:
-    """For the ready line, with the ports in force."""
+def addresses(ported: Sequence[GatewaySettings]) -> list[tuple[str, str]]:
+    """Each protocol and its address, with the ports in force."""
     if not ported:
-        return ""
-    first, found = ported[0], ""
-    data = (first, "RESP at"), (first.tls, "RESP with TLS at")
-    sentinel = (first.sentinel, "Sentinel at"), (first.sentinel_tls, "Sentinel with TLS at")
-    for settings, what in (*data, *sentinel):
-        if settings and settings.listen:
-            found += f"{what} {settings.listen.rpartition(':')[0]}:{settings.port}, "
-    return found + (f"RESP at unix://{first.path}, " if first.path else "")
+        return []
+    first = ported[0]
+    data = (first, "RESP"), (first.tls, "RESP with TLS")
+    sentinel = (first.sentinel, "Sentinel"), (first.sentinel_tls, "Sentinel with TLS")
+    found = [(what, f"{one.listen.rpartition(':')[0]}:{one.port}") for one, what in (*data, *sentinel) if one and one.listen]
+    return found + ([("RESP", f"unix://{first.path}")] if first.path else [])
 
 
 def _passwords(config: Config, option: str) -> list[str]:

@@ -193,8 +193,7 @@ def _run(config: Config, launch: Launch | None) -> int:
                 f"{format_size(config.memory.memory)}, "
                 f"{found.text(keys)}{warning}, "
                 f"{', '.join(endpoints) or 'this host only'}, "
-                + "".join(_http_addresses(metrics.settings) for metrics in children[METRICS])
-                + addresses(settings[GATEWAY])
+                + "".join(f"{what} at {address}, " for what, address in ports())
                 + ready_text(config)
                 + f"pid {os.getpid()}, "
                 f"started in {time.monotonic() - started:.2f} s"
@@ -212,6 +211,10 @@ def _run(config: Config, launch: Launch | None) -> int:
             except (OSError, LayoutMismatch, NoSpace) as error:
                 raise ConfigError(f"cannot use the data directory {data_folder(config)}: {getattr(error, 'strerror', error)}; choose another with --data-dir") from None
             return children[KEEPER][0]
+
+        def ports() -> list[tuple[str, str]]:
+            http = [one for metrics in children[METRICS] for one in _http_addresses(metrics.settings)]
+            return http + addresses(settings[GATEWAY])
 
         def first_of(kind: Kind) -> Child:
             return children[kind][0]
@@ -231,6 +234,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             workers_first=bool(found.warm),
             files=RuntimeFiles(plan.folder, plan.instance),
             lifetime=lifetime,
+            ports=ports,
             privacy=privacy,
             recorder=recorder,
             steps=steps,
@@ -323,10 +327,10 @@ def _end_own_instance(log: Any) -> None:
         log.warning(f"your auto-started instance is in use: Cache() keeps using it, in new processes too, until `shmcache stop {own}`")
 
 
-def _http_addresses(settings: Any) -> str:
+def _http_addresses(settings: Any) -> list[tuple[str, str]]:
     """With the ports in force, and without the page's token: the ready line goes into logs."""
-    metrics = f"metrics at http://{settings.listen.rpartition(':')[0]}:{settings.port}/metrics, " if settings.listen else ""
-    return metrics + (f"page at port {settings.page_port} (see `shmcache page`), " if settings.page_port else "")
+    metrics = [("metrics", f"http://{settings.listen.rpartition(':')[0]}:{settings.port}/metrics")] if settings.listen else []
+    return metrics + ([("page", f"port {settings.page_port} (see `shmcache page`)")] if settings.page_port else [])
 
 
 def _check_space(config: Config, plan: Plan, other_processes: int, limit_bytes: int | None, log: Any) -> None:

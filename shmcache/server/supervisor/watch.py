@@ -72,6 +72,7 @@ class Supervisor:
         workers_first: bool = False,
         files: RuntimeFiles,
         lifetime: Lifetime,
+        ports: Callable[[], list[tuple[str, str]]],
         privacy: Privacy,
         recorder: Recorder,
         steps: Steps,
@@ -88,7 +89,7 @@ class Supervisor:
         self._watchdog = Watchdog(self._workers, worker_timeout_s)
         self._balancer = Balancer(directory.current.instance, self._workers, log)
         self._on_demand, self._config = on_demand, config
-        self._on_ready = on_ready
+        self._on_ready, self._ports = on_ready, ports
         self._files, self._lifetime, self._privacy = files, lifetime, privacy
         self._recorder, self._stop_reason = recorder, "a signal, or `shmcache stop`"
         self._workers_first, self._steps = workers_first, steps
@@ -212,7 +213,7 @@ class Supervisor:
             case "start":
                 return self._start_on_demand(str(arguments["role"]), dict(arguments.get("settings", {})))
             case "about":
-                return self._lifetime.about()
+                return self._lifetime.about() | {"ports": [{"serves": what, "address": at} for what, at in self._ports()]}
             case "unnamed":
                 return {"pid": os.getpid() if HELD.has_lost_any() else 0}
             case "security":
