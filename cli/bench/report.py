@@ -61,7 +61,7 @@ SECTIONS: Final = {
         "`shmcache.Cache` and other Python caching libraries. django-vcache keeps local copies.",
         "--rows hit,model,write,django",
         "--seconds 0.002",
-        "^(memoize, (hit with two arguments|miss|hit of a Pydantic model)|set with a TTL|lock and unlock)$"
+        "^(memoize, (hit with two arguments|miss|hit of a Pydantic model)|set with a TTL)$"
         "|^Django, whole request",
     ),
     "commands": Section(
@@ -76,27 +76,28 @@ SECTIONS: Final = {
         "Redis port",
         "Requests choose at random among five million strings of 100 to 300 bytes, or among collections. "
         "Redis and Valkey have `allkeys-lru`.",
-        "--rows get,mget,unpipelined,mix,set,hgetall,lrange,full,paced",
+        "--rows get,unpipelined,mix,set,hgetall,lrange,full,paced --rounds 7",
         "--keys 500 --seconds 0.005 --rounds 1",
     ),
     "pubsub": Section(
         "Pub/sub",
         "`local` is the Python client; `RESP` is the Redis port. "
         "The server has `--channel-queue 1000000`, so that it drops no message.",
-        only="RESP subscriber, p50|fan-out",
+        only="RESP subscriber, p50|fan-out.*local",
     ),
     "memory": Section(
         "Memory per key",
-        "Overhead in addition to key and value, with a million keys.",
-        "--keys 1000000 --rows keys",
+        "The first row is the overhead of a million strings, in addition to key and value. The others count "
+        "the whole key. [Further results](further.md#memory-of-collections) has more collections.",
+        "--keys 1000000 --rows keys,collections",
         "--keys 50000 --rows keys",
-        "committed pages",
+        "committed pages|^(hash|sorted set) of 1,000 x 12 |integers",
     ),
     "replication": Section(
         "Replication",
         "The primary and the replica have half of the cores each, and "
         "`--workers 1 --log-size 64MB --curve off`.",
-        only="^sustained|^throughput|^lag.*p99|^full sync|^SET p99 during|^SET, then WAIT 1, (pair|cluster)"
+        only="^sustained|^throughput|^lag.*p99|^full sync|^SET p99 during|^SET, then WAIT 1, pair"
         "|^SET and WAIT 1 in a pipeline, pair|^SET with ack=1, (pair|p99)",
     ),
     "persistence": Section(
@@ -183,8 +184,9 @@ GROUPS: Final = {
     ),
     "stalls": (
         "Slow calls",
-        "One connection sends 4,000 requests a second. The result counts from when a request was due. The "
-        "column `p99` is that of the SETs alone, from when they were sent.",
+        "One connection sends 4,000 requests a second. The result is the median of runs that alternate "
+        "between new servers, and counts from when a request was due. The column `p99` "
+        "is that of the SETs alone, from when they were sent.",
     ),
     "patterns": ("Request patterns", "One redis-py client over loopback. shmcache has four workers."),
     "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
@@ -214,7 +216,7 @@ GROUPS: Final = {
     "acknowledged": (
         "Acknowledged writes",
         "One client writes once a millisecond, and each primary has one replica on loopback. shmcache has "
-        "two workers, as a pair and as a cluster. The peers' side of `ack=1` is SET, then WAIT 1.",
+        "two workers. The peers' side of `ack=1` is SET, then WAIT 1.",
     ),
 }
 """The title and description of each `Row.group`."""
@@ -240,7 +242,7 @@ def report(
     ] = False,
     libraries: Libraries = None,
 ) -> None:
-    """Run the headline benchmarks (about 15 minutes) and write their tables, plots and hardware."""
+    """Run the headline benchmarks (about 30 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
     headlines = [name for name, section in SECTIONS.items() if not section.command]
     names = headlines if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []

@@ -18,13 +18,14 @@ from ..common.turns import Calls, in_turns
 SMALL = 1000
 CALLS = 100_000
 IDLE_ROUND_S = 0.1
+PLAYERS = 100_000
 
 
 def run(keys: int) -> list[Row]:
     """`keys` is for the reads at random over many keys."""
     few = [key_of(n) for n in range(SMALL)]
     hundred = few[:100]
-    rows, idle = [], []
+    rows, idle, board = [], [], []
     with temporary.instance(memory=256 << 20) as name, shmcache.connect(f"shm://{name}") as client:
         client.mset(dict.fromkeys(few, VALUE))
         get, mget = per_call_us(client.get, few), per_call_us(client.mget, [hundred] * 40, 50)
@@ -37,6 +38,7 @@ def run(keys: int) -> list[Row]:
                 peer_get, peer_mget = per_call_us(redis.get, few, 50), per_call_us(redis.mget, [hundred] * 40, 20)
                 gets: Calls = {"shmcache": partial(client.get, few[0]), "redis-py": partial(redis.get, few[0])}
                 idle = in_turns("GET after 1 ms idle", "", gets, IDLE_ROUND_S, IDLE_S)
+                board = _leaderboard({"shmcache": client, "redis-py": redis}, min(keys, PLAYERS))
             rows.append(Row("GET", get, "us", "<= 0.25, >= 200x", "redis-py", peer_get, peer_get / get, **times))
             rows.append(Row("MGET of 100", mget, "us", ">= 10x", "redis-py", peer_mget, peer_mget / mget))
         except PeerMissing as reason:
@@ -44,7 +46,15 @@ def run(keys: int) -> list[Row]:
             rows.append(Row("MGET of 100", mget, "us"))
     rows.append(_against("LMDB in /dev/shm", _lmdb_us, few, rows[0].value))
     rows.append(_against("dict", _dict_us, few, rows[0].value))
-    return [*rows, *idle, _many(keys)]
+    return [*rows, *idle, *board, _many(keys)]
+
+
+def _leaderboard(clients: dict[str, Any], players: int) -> list[Row]:
+    scores = {b"player:%d" % number: number * 7919 % players for number in range(players)}
+    for client in clients.values():
+        client.zadd("board", scores)
+    calls: Calls = {name: partial(client.zrevrange, "board", 0, 19, withscores=True) for name, client in clients.items()}
+    return in_turns(f"top 20 of a sorted set of {players:,}, with scores", "", calls, IDLE_ROUND_S)
 
 
 def _against(peer: str, measure: Any, few: list[bytes], ours: float | None) -> Row:

@@ -239,35 +239,40 @@ class _PacedLoad:
         return steal_s / self._seconds, Sample(result.p99_us, cpu_us() / count, of_sets)
 
 
-def _quietest(run: Callable[[], tuple[float, Sample]], rounds: int) -> tuple[float, list[Sample]]:
-    """Repeats until enough rounds are quiet. Returns their highest share of steal time, and their results."""
-    best: list[tuple[float, Sample]] = []
-    for _ in range(PACED_TRIES * rounds):
-        best = sorted([*best, run()], key=lambda one: one[0])[:rounds]
-        if len(best) == rounds and best[-1][0] <= STEAL_SHARE_MAX:
-            break
-    return best[-1][0], [sample for _, sample in best]
+def _quietest(run: Callable[[], tuple[float, Sample]]) -> tuple[float, Sample]:
+    """Repeats until a round is quiet. Returns the least share of steal time, and that round's result."""
+    tries = [run()]
+    while tries[-1][0] > STEAL_SHARE_MAX and len(tries) < PACED_TRIES:
+        tries.append(run())
+    return min(tries, key=lambda one: one[0])
 
 
 def _paced(names: list[str], earlier: str, memory: int, seconds: float, rounds: int) -> list[Row]:
-    """One server runs at a time."""
-    states: dict[str, contest.Samples] = {"growing": {}, "full": {}}
+    """One server runs at a time. They alternate, and each round has a new one."""
+    states: dict[str, contest.Samples] = {state: {name: [] for name in names} for state in ("growing", "full")}
     notes = dict.fromkeys(states, "")
-    for name in names:
+    for name in names * rounds:
         with contest.server(name, earlier, memory=memory) as server:
             paced = _PacedLoad(server, seconds)
             for state, share in zip(states, (0.4, 1.1), strict=True):
                 paced.fill_to(int(share * memory / 1000))
-                steal_share, states[state][name] = _quietest(paced.run, rounds)
+                steal_share, sample = _quietest(paced.run)
+                states[state][name].append(sample)
                 if steal_share > STEAL_SHARE_MAX:
-                    notes[state] += f"invalid: {name} had {steal_share:.0%} steal time; "
+                    notes[state] = f"invalid: {name} had {steal_share:.0%} steal time; "
             _check_full(server)
     title, target = f"paced p99, cache of {memory / 1e9:.2g} GB", "<= 1000, or >= 0.67x"
     return [
-        replace(row, note=(notes[state] + row.note).removesuffix("; "))
+        replace(row, note=notes[state] + _ranges(found, row.peer))
         for state, found in states.items()
         for row in compare(f"{title}, {state}", "us", target, found)
     ]
+
+
+def _ranges(samples: contest.Samples, peer: str) -> str:
+    values = ([one.value for one in samples[name]] for name in (OURS, peer) if name)
+    spans = (f"{min(side):,.0f} to {max(side):,.0f} us" for side in values)
+    return f"{len(samples[OURS])} runs: " + "; the peer ".join(spans)
 
 
 def resp(
