@@ -56,6 +56,7 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
         help="A Redis-like cache in POSIX shared memory.",
         no_args_is_help=True,
         add_completion=False,
+        rich_markup_mode=None,
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )

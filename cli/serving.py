@@ -17,8 +17,6 @@ from .common.options import finite
 
 _USUAL: Final = ("name", "memory", "policy", "workers", "resp", "resp_password_file", "listen", "data_dir", "aof", "metrics", "page", "config")
 """The options that the help of `serve` shows first."""
-_HYPHEN: Final = "\N{NON-BREAKING HYPHEN}"
-"""Keeps `allkeys-lru` and `--data-dir` whole while the help is wrapped."""
 
 
 def register(app: typer.Typer) -> None:
@@ -27,7 +25,7 @@ def register(app: typer.Typer) -> None:
 
 
 class _PlainHelp(TyperCommand):
-    """Help as plain text, by group. At 80 columns Rich's tables would truncate the names of options."""
+    """Help with the options in groups."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         groups: dict[str, list[tuple[str, str]]] = {}
@@ -41,8 +39,7 @@ class _PlainHelp(TyperCommand):
         self.format_help_text(ctx, formatter)
         for group, rows in groups.items():
             with formatter.section(group.capitalize()):
-                formatter.write_dl([(flags, text.replace("-", _HYPHEN)) for flags, text in rows], col_max=28)
-        formatter.buffer[:] = [text.replace(_HYPHEN, "-") for text in formatter.buffer]
+                formatter.write_dl(rows, col_max=28)
 
 
 def _parameter(option: Any) -> inspect.Parameter:

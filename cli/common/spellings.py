@@ -12,6 +12,7 @@ from typer.core import TyperCommand
 from shmcache.protocol.durations import milliseconds_of
 
 from .declarations import all_commands
+from .help_text import WholeWords
 
 SECONDS_OPTIONS: Final = frozenset(
     {"--timeout", "--wait", "--sync-wait", "--seconds", "--watch", "--interval", "--ex"}
@@ -58,7 +59,7 @@ def rewritten(words: list[str], options: Mapping[str, Any], *, has_arguments: bo
     yield from reversed(rest)
 
 
-class Rewriting(TyperCommand):
+class Rewriting(WholeWords, TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         parameters: list[Any] = list(self.get_params(ctx))
         declared = [each for each in parameters if each.param_type_name == "option"]

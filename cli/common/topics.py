@@ -5,6 +5,8 @@ from typing import Any, Final
 
 from typer.core import TyperGroup
 
+from .help_text import WholeWords
+
 TOPICS: Final = {
     "[Running an instance](../operations/running.md)": "serve stop restart",
     "Reading and writing data": "get set del scan exec publish subscribe",
@@ -20,30 +22,33 @@ TOPICS: Final = {
 }
 """Title, with its links for the reference page -> commands."""
 ORDER: Final = " ".join(TOPICS.values()).split()
+_NAME_CELLS: Final = max(map(len, ORDER))
 
 
-def _wrap_defaults(command: Any) -> None:
-    """Show lists with spaces, because the help cuts off a word that is wider than its column."""
+def _show_in_full(command: Any) -> None:
+    """Keep the help from shortening a command's summary, and let it wrap a list of defaults."""
+    command.short_help = command.short_help or " ".join((command.help or "").partition("\n\n")[0].split())
     for parameter in command.params:
         if isinstance(parameter.default, str) and "," in parameter.default and parameter.show_default is True:
             parameter.show_default = parameter.default.replace(",", ", ")
     for subcommand in getattr(command, "commands", {}).values():
-        _wrap_defaults(subcommand)
+        _show_in_full(subcommand)
 
 
-class ByTopic(TyperGroup):
-    """The root command, whose help has a panel for each topic."""
+class ByTopic(WholeWords, TyperGroup):
+    """The root command, whose help has a section for each topic."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        _wrap_defaults(self)
+        _show_in_full(self)
 
     def list_commands(self, ctx: Any) -> list[str]:
         return sorted(self.commands, key=ORDER.index)
 
-    def format_help(self, ctx: Any, formatter: Any) -> None:
-        commands: dict[str, Any] = dict(self.commands)
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
         for title, names in TOPICS.items():
-            for name in commands.keys() & names.split():
-                commands[name].rich_help_panel = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", title)
-        super().format_help(ctx, formatter)
+            commands = [(name, self.commands[name]) for name in names.split() if name in self.commands]
+            rows = [(name.ljust(_NAME_CELLS), one.short_help or "") for name, one in commands]
+            if rows:
+                with formatter.section(re.sub(r"\[(.*?)\]\(.*?\)", r"\1", title)):
+                    formatter.write_dl(rows)

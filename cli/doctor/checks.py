@@ -64,7 +64,7 @@ def _enlarge(name: str, level: Level, finding: str, advice: str, size_bytes: flo
 def check_room(total_bytes: int, free_bytes: int, full_bytes: int, allocated_bytes: int) -> Check:
     """Whether the running instances, which have `allocated_bytes` of /dev/shm, can grow to `full_bytes`."""
     name, available = "room for all instances", free_bytes + allocated_bytes
-    finding = f"they can grow to {full_bytes // MIB} MiB, /dev/shm has {available // MIB} MiB for them"
+    finding = f"they can grow to {full_bytes // MIB} MB, /dev/shm has {available // MIB} MB for them"
     if full_bytes <= available:
         return Check(name, "ok", finding)
     size = total_bytes - available + full_bytes * 9 / 8
@@ -93,7 +93,7 @@ def check_synchronised(error_us: int | None, replicates: bool) -> Check:
 
 def check_space(total_bytes: int, free_bytes: int) -> Check:
     """Room in /dev/shm for regions."""
-    finding = f"{free_bytes // MIB} MiB free of {total_bytes // MIB} MiB"
+    finding = f"{free_bytes // MIB} MB free of {total_bytes // MIB} MB"
     if total_bytes <= CONTAINER_DEFAULT_BYTES:
         advice = "64 MB is the container default: start the container with --shm-size (Kubernetes: an emptyDir of medium Memory)"
         return Check("space in /dev/shm", "fail", finding, advice, container_option="--shm-size=4g")
@@ -108,7 +108,7 @@ def check_allowance(cores: float | None, cpus: int, memory_bytes: int | None, to
     name = "limits of the container"
     if cores is None and memory_bytes is None:
         return Check(name, "ok", "none")
-    finding = f"{cores or cpus:g} of {cpus} CPUs, " + ("no memory limit" if memory_bytes is None else f"{memory_bytes // MIB} MiB of memory")
+    finding = f"{cores or cpus:g} of {cpus} CPUs, " + ("no memory limit" if memory_bytes is None else f"{memory_bytes // MIB} MB of memory")
     if memory_bytes is not None and memory_bytes < total_bytes:
         return Check(
             name, "warn", finding,
@@ -145,7 +145,7 @@ def check_page_tables(readers: Sequence[tuple[int, int]], page_bytes: int, huge_
     if huge_pages.level == "ok":
         return Check(name, "ok", "large shards can get huge pages, which need few")
     cost = sum(count * memory_bytes for count, memory_bytes in readers) // page_bytes * PAGE_TABLE_ENTRY_BYTES
-    finding = f"up to {math.ceil(cost / MIB)} MiB for {clients} client process(es), if each reads all of a full instance"
+    finding = f"up to {math.ceil(cost / MIB)} MB for {clients} client process(es), if each reads all of a full instance"
     if cost <= PAGE_TABLES_BYTES_MAX:
         return Check(name, "ok", finding)
     advice = "enable huge pages for /dev/shm, then load the data again, or use fewer client processes"
@@ -194,7 +194,7 @@ def check_open_files(soft: int, hard: int) -> Check:
 def check_memlock(soft_bytes: int) -> Check:
     """RLIMIT_MEMLOCK: nothing is locked today, so that a small limit only informs. -1 is unlimited."""
     unlimited = soft_bytes < 0
-    finding = "unlimited" if unlimited else f"{soft_bytes // 1024} KiB"
+    finding = "unlimited" if unlimited else f"{soft_bytes // 1024} KB"
     if unlimited or soft_bytes >= MIN_MEMLOCK_BYTES:
         return Check("locked memory", "ok", finding)
     return Check("locked memory", "ok", f"{finding}; regions are not locked in memory and can be swapped out")
@@ -237,9 +237,9 @@ def check_stale(instance: str, alive: bool, allocated_bytes: int) -> Check:
     """Regions whose server is gone: kept for a warm restart, or left by a crash."""
     name = f"instance {instance}"
     if alive:
-        return Check(name, "ok", f"running; {allocated_bytes // MIB} MiB")
+        return Check(name, "ok", f"running; {allocated_bytes // MIB} MB")
     return Check(
-        name, "warn", f"not running; its regions use {allocated_bytes // MIB} MiB",
+        name, "warn", f"not running; its regions use {allocated_bytes // MIB} MB",
         f"start it with the same options to keep the data (`shmcache history {instance}` shows why it stopped), or remove the regions",
         command_for(instance, "doctor", "--clean"),
     )  # fmt: skip

@@ -112,7 +112,7 @@ def check_settings(instance: str, peers: Sequence[Peer]) -> Check:
     sizes = {peer.name: peer.memory_bytes for peer in peers if peer.memory_bytes}
     if sizes and max(sizes.values()) > (1 + _MEMORY_TOLERANCE) * min(sizes.values()):
         differences.append(
-            _difference("memory", {node: f"{size / MIB:.1f} MiB" for node, size in sizes.items()})
+            _difference("memory", {node: f"{size / MIB:.1f} MB" for node, size in sizes.items()})
         )
     for option in dict.fromkeys(option for peer in peers for option in peer.settings):
         values = {peer.name: peer.settings[option] for peer in peers if option in peer.settings}

@@ -33,7 +33,7 @@ def doctor(
         print(json.dumps({"checks": [dataclasses.asdict(check) for check in checks], "removed": removed}, indent=1))
     else:
         # A pipe gets whole lines, for grep.
-        print(*report(checks, shutil.get_terminal_size((sys.maxsize, 0)).columns), sep="\n")
+        print(*report(checks, shutil.get_terminal_size((sys.maxsize, 0)).columns, is_terminal=sys.stdout.isatty()), sep="\n")
     if any(check.level == "fail" for check in checks):
         raise typer.Exit(1)
 
@@ -49,10 +49,10 @@ def _clean(only: str | None, yes: bool, quiet: bool) -> list[str]:
         if any(item.in_use for item in mine) or regions.supervisor_alive(name):
             continue
         size = sum(item.allocated_bytes for item in mine) // (1 << 20)
-        if not yes and not typer.confirm(f"Remove the {len(mine)} shared memory objects of {name} ({size} MiB)?", err=quiet):
+        if not yes and not typer.confirm(f"Remove the {len(mine)} shared memory objects of {name} ({size} MB)?", err=quiet):
             continue
         regions.purge(name)
         removed.append(name)
         if not quiet:
-            print(f"removed {name} ({size} MiB)")
+            print(f"removed {name} ({size} MB)")
     return removed

@@ -45,12 +45,12 @@ def _set_property(unit: str, setting: str) -> str:
 def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_bytes: int, unit: str, setting: str = "MemoryMax") -> Check:
     """`others_bytes`: the demand of other instances in its control group. `unit`: its systemd unit, if it has one; `setting`: what limits it there."""
     name, needed = f"container memory of {instance}", demand.total_bytes + others_bytes
-    finding = f"the instance can grow to {demand.total_bytes // MIB} MiB"
+    finding = f"the instance can grow to {demand.total_bytes // MIB} MB"
     if limit_bytes is None:
         return Check(name, "ok", f"no limit, {finding}")
-    finding = f"limit {limit_bytes // MIB} MiB, {finding}"
+    finding = f"limit {limit_bytes // MIB} MB, {finding}"
     if others_bytes:
-        finding += f", other instances {others_bytes // MIB} MiB"
+        finding += f", other instances {others_bytes // MIB} MB"
     if needed <= limit_bytes:
         return Check(name, "ok", finding)
     limit, fitting = math.ceil(needed / MIB), demand.fitting_mib(limit_bytes - others_bytes)
@@ -65,7 +65,7 @@ def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_
 
 def check_channels(instance: str, sizes: Sequence[int], spare_bytes: int | None) -> Check:
     """`sizes`: of its shared-memory channels. `spare_bytes`: what its container has left when the instance is full."""
-    name, finding = f"channels of {instance}", f"{len(sizes):,} to the workers, up to {math.ceil(sum(sizes) / MIB)} MiB in addition to --memory"
+    name, finding = f"channels of {instance}", f"{len(sizes):,} to the workers, up to {math.ceil(sum(sizes) / MIB)} MB in addition to --memory"
     if spare_bytes is None or sum(sizes) <= max(spare_bytes, CHANNEL_BYTES_NOTABLE):
         return Check(name, "ok", finding)
     advice = "raise the container's memory limit by that much, or use fewer client processes"
@@ -114,7 +114,7 @@ def check_swap(instance: str, swapped_bytes: int, unit: str, limit_bytes: int | 
     name = f"swap of {instance}"
     if not swapped_bytes:
         return Check(name, "ok", "nothing is swapped out")
-    finding = f"{math.ceil(swapped_bytes / MIB)} MiB of its regions are swapped out"
+    finding = f"{math.ceil(swapped_bytes / MIB)} MB of its regions are swapped out"
     advice = "reads of swapped pages wait for the disk: disable swap for the instance; pages are swapped in when read"
     command = _set_property(unit, "MemorySwapMax=0") or "sysctl vm.swappiness=0"
     option = f"--memory-swap={math.ceil(limit_bytes / MIB)}m" if limit_bytes else ""
@@ -169,7 +169,7 @@ def check_disk(instance: str, keeper: Mapping[str, Any], free_bytes: int, used_b
     snapshot = keeper["last_snapshot"]["bytes"] if keeper["last_snapshot"] else used_bytes
     segment = keeper.get("segment_bytes_max", keeper["aof"]["segment_bytes"]) if keeper["aof"] else 0
     needed = 2 * snapshot + 2 * segment
-    finding = f"{free_bytes // MIB} MiB free at {folder}, {math.ceil(needed / MIB)} MiB needed"
+    finding = f"{free_bytes // MIB} MB free at {folder}, {math.ceil(needed / MIB)} MB needed"
     if free_bytes > needed:
         return Check(name, "ok", finding)
     option = "--snapshot-keep 1" if len(keeper["snapshots"]) > 1 else ""

@@ -1,4 +1,4 @@
-"""The checks as text. Warnings and failures come last, where the terminal still shows them."""
+"""The checks as text. Failures and warnings come first."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -35,19 +35,22 @@ def _problem(check: Check, columns: int) -> Iterator[str]:
             yield f"{_INDENT}   {place} option:     {shown(option)}"
 
 
-def report(checks: Sequence[Check], columns: int) -> Iterator[str]:
+def report(checks: Sequence[Check], columns: int, *, is_terminal: bool = False) -> Iterator[str]:
     """Lines of at most `columns` characters, except that a word or a remedy to paste is never broken."""
     passed, warnings, failures = ([check for check in checks if check.level == level] for level in _MARKS)
-    width = max((len(check.name) for check in passed if len(check.name) <= columns * 2 // 5), default=0)
-    for check in passed:
-        start = f"{_MARKS['ok']}  {check.name:<{width}}  "
-        yield from _wrapped(start, check.finding, len(_INDENT) + width + 2, columns)
-    for check in warnings + failures:
-        yield ""
+    for check in failures + warnings:
         yield from _problem(check, columns)
+        yield ""
+    # The passed checks would scroll the problems out of a terminal.
+    is_brief = is_terminal and len(passed) < len(checks)
+    if passed and not is_brief:
+        width = max((len(check.name) for check in passed if len(check.name) <= columns * 2 // 5), default=0)
+        for check in passed:
+            start = f"{_MARKS['ok']}  {check.name:<{width}}  "
+            yield from _wrapped(start, check.finding, len(_INDENT) + width + 2, columns)
+        yield ""
     counts = (
         f"{len(found)} {word}{'s' * (len(found) != 1)}"
         for found, word in ((warnings, "warning"), (failures, "failure"))
     )
-    yield ""
-    yield f"{len(passed)} ok, {', '.join(counts)}"
+    yield f"{len(passed)} ok, {', '.join(counts)}" + "; pipe the output to see all checks" * is_brief

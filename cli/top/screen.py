@@ -8,6 +8,7 @@ from typing import Final, Literal, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from shmcache.observation import cluster_text
+from shmcache.observation.functions import short_call
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 from shmcache.server.metrics.view import BUSY_WARNING, Row
@@ -34,7 +35,7 @@ REFAULT/S    evicted keys that were written again soon (in a wide window)
 CEILING      above LIMIT while a shard shrinks; RELEASED: returned to the host
 BUSY %       worker utilization; near 100 the worker is saturated
 LAST MINUTE  OPS/S, on one scale for all shards
-SHARE        share of all accesses, estimated from samples
+SHARE        share of all accesses, from samples; f(*) is every call of f
 TOOK         execution time; the number before the command is its shard
 WAITS        callers that waited for another's load; ~ is an estimate; - unknown
 
@@ -105,6 +106,10 @@ class Screen:
         tail = "" if cell_len(text) <= width else "..." + text[len(text) - end :]
         return set_cell_size(text, max(0, width - cell_len(tail))) + tail
 
+    def _fit_call(self, name: str, width: int) -> str:
+        """A long key of a memoized call keeps its function's name and its last arguments."""
+        return self._fit(name if cell_len(name) <= width else short_call(name), width, end=6)
+
     def _title(self, view: Row, width: int) -> Line:
         left = f"{view['instance']}  {view['role']}" + (f", epoch {view['epoch']}" if view["epoch"] else "")
         if view["cluster"]:
@@ -147,7 +152,7 @@ class Screen:
             counts = (_count(row[name]) for name in ("hits", "loads", "waits"))
             rows.append((row["shown"], *counts, _duration(row["mean_load_s"]), _duration(row["saved_s"])))  # type: ignore[arg-type]
         name_cells = max(12, min(width, 120) - 52)
-        texts = [self._fit(name, name_cells, end=12) + "{:>13}{:>10}{:>8}{:>11}{:>10}".format(*cells) for name, *cells in rows]
+        texts = [self._fit_call(name, name_cells) + "{:>13}{:>10}{:>8}{:>11}{:>10}".format(*cells) for name, *cells in rows]
         return [Line(texts[0], "heading"), *map(Line, texts[1:])]
 
     def _shards(self, view: Row, rows: int, width: int) -> list[Line]:
@@ -183,12 +188,14 @@ class Screen:
 
     def _keys_and_commands(self, view: Row, width: int) -> list[Line]:
         half = max(37, min(width, 160) // 2 - 2)
+        # Without slow commands, their column needs only its heading.
+        spare = 0 if view["slow_commands"] else half - 21
 
         def key(name: str, share: str = "", rate: str = "") -> str:
-            return f"{self._fit(name, half - 19, end=6)}{share:>8}{rate:>11}"
+            return f"{self._fit_call(name, half + spare - 19)}{share:>8}{rate:>11}"
 
         def command(text: str, took: str = "") -> str:
-            return f"  {self._fit(text, half - 5)}{took:>8}"
+            return f"  {self._fit(text, half - spare - 5)}{took:>8}"
 
         keys = [key(row["shown"], f"{_percent(row['share'])} %", _count(row["ops_per_s"])) for row in view["hot_keys"] or ()]
         commands = [

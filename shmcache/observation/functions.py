@@ -11,6 +11,7 @@ from ..protocol.shm.regions import opened
 
 Row = dict[str, Any]
 _FUNCTION_TAG: Final = re.compile(rb"tag:([0-9a-f]{12})(:\d+)?\Z")
+_QUALIFIERS: Final = re.compile(r"\A[^(]*\.(\w+)(?:\.[0-9a-f]{12}(?=\()|(?=\(\*\)\Z))")
 _LOAD_COMMANDS: Final = (b"LEASE", b"FILL", b"LEAVE")
 
 
@@ -39,10 +40,15 @@ def functions_in(shards: Iterable[Mapping[str, Any]]) -> list[Row]:
 
 
 def described_key(name: bytes, functions: Iterable[Row]) -> bytes:
-    """A key for people: a memoized function's own tag is named after the function."""
+    """A key for people: every call of a memoized function reads its own tag, so that stands for the function."""
     match = _FUNCTION_TAG.search(name)
     owners = (row["name"] for row in functions if match and row["tag"] == match[1].decode())
-    return next((f"tag of {owner}".encode() for owner in owners), name)
+    return next((owner.encode() for owner in owners), name)
+
+
+def short_call(text: str) -> str:
+    """A memoized call without its prefix, module and fingerprint. Other texts stay as they are."""
+    return _QUALIFIERS.sub(r"\1", text, count=1)
 
 
 def described_command(words: list[bytes]) -> bytes:

@@ -83,7 +83,7 @@ def test_memoized_functions_have_rows(cache, client, instance, prefix, options):
     assert (row["hits"], row["loads"], row["waits"]) == (6, 3, 0)
     assert row["mean_load_s"] >= 0.01 and row["saved_s"] == 6 * row["mean_load_s"]
     tag = f"{prefix}tag:{row['tag']}".encode()
-    assert client.exists(tag) and described_key(tag, [row]) == f"tag of {row['name']}".encode()
+    assert client.exists(tag) and described_key(tag, [row]) == row["name"].encode()
 
 
 @pytest.mark.parametrize("make", ["shm", "tcp"], indirect=True)

@@ -51,7 +51,7 @@ def test_page_tables_grow_with_clients_and_data():
     without, with_huge = (checks.check_huge_pages("[never]", mount) for mount in (None, "within_size"))
     large = checks.check_page_tables([(200, 128 * GIB), (1, GIB)], 4096, without)
     assert (large.level, large.command) == ("warn", "mount -o remount,huge=within_size /dev/shm")
-    assert "51202 MiB for 201 client" in large.finding
+    assert "51202 MB for 201 client" in large.finding
     assert checks.check_page_tables([(4, 128 * GIB)], 4096, without).level == "ok"
     assert checks.check_page_tables([(200, 128 * GIB)], 4096, with_huge).level == "ok"
 

@@ -108,7 +108,7 @@ def test_page_tables_are_estimated_from_the_attached_clients(monkeypatch):
     monkeypatch.setattr(facts, "read_text", lambda _: None)
     with running_instance(memory="1GB") as instance, shmcache.connect(instance.url) as client:
         client.get("key")
-        assert f"up to {-(-8192 // resource.getpagesize())} MiB for 1 client" in found(instance)["page tables"].finding
+        assert f"up to {-(-8192 // resource.getpagesize())} MB for 1 client" in found(instance)["page tables"].finding
 
 
 @pytest.mark.slow

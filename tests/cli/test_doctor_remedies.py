@@ -74,7 +74,7 @@ def test_a_remedy_is_printed_and_well_formed(check: Check, monkeypatch, capsys):
         command.doctor()
     except typer.Exit:
         assert check.level == "fail"
-    assert [line.rpartition("     ")[2] for line in capsys.readouterr().out.splitlines()[3:-2]] == remedies
+    assert [line.rpartition("     ")[2] for line in capsys.readouterr().out.splitlines()[2:-2]] == remedies
     subprocess.run(["sh", "-n"], input="\n".join(remedies), text=True, check=True)
     if check.serve_option:
         flag, value, *_ = *shlex.split(check.serve_option), "yes"

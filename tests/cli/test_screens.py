@@ -13,6 +13,7 @@ from shmcache.cli.doctor import facts
 from shmcache.cli.doctor.checks import Check
 from shmcache.cli.doctor.instance_checks import check_cross_shard
 from shmcache.config import OPTIONS
+from shmcache.observation.functions import short_call
 from tests.support.words import in_process
 
 Capture = pytest.CaptureFixture[str]
@@ -26,7 +27,26 @@ def test_help_groups_the_commands(capsys: Capture) -> None:
     text = in_process(capsys, "--help").stdout.decode()
     order = r"Running an instance.* serve .*Monitoring.* status .* stats .* top .*Benchmarks.* bench "
     assert re.search(order, text, re.DOTALL)
-    assert " Commands " not in text
+    assert "Commands" not in text
+
+
+@pytest.mark.parametrize("words", [(), ("top",), ("cluster",), ("snapshot", "export")])
+def test_help_is_plain_text_without_types_of_switches(capsys: Capture, words: tuple[str, ...]) -> None:
+    text = in_process(capsys, *words, "--help").stdout.decode()
+    assert "Options:" in text and "<bool>" not in text and "│" not in text
+    assert not re.search(r"\w(-|\.\.\.)\n", text.partition("\n")[2])
+
+
+@pytest.mark.parametrize(
+    ("key", "short"),
+    [
+        ("shop:app.prices.price.e7a08d6c4bc6(3, 'a.b(')", "price(3, 'a.b(')"),
+        ("shop:app.Cart.total(*)", "total(*)"),
+        ("report.pdf(1)", "report.pdf(1)"),
+    ],
+)
+def test_a_shortened_key_keeps_the_name_of_its_function(key: str, short: str) -> None:
+    assert short_call(key) == short
 
 
 def test_serve_shows_the_usual_options_first_and_each_option_once(capsys: Capture) -> None:
@@ -37,7 +57,7 @@ def test_serve_shows_the_usual_options_first_and_each_option_once(capsys: Captur
     assert not re.search(r"\w-\n", text)
 
 
-def test_doctor_wraps_between_words_and_ends_with_the_problems(
+def test_doctor_wraps_between_words_and_begins_with_the_problems(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command = "echo " + "long " * 20 + "command"
@@ -55,9 +75,12 @@ def test_doctor_wraps_between_words_and_ends_with_the_problems(
     assert [line.strip() for line in text.splitlines() if len(line) > 80] == [command]
     assert (text.count("systemd-timesyncd"), text.count("well-known")) == (27, 6)
     assert "`shmcache stop main --purge`" in text
-    assert re.findall(r"^(ok|warn|FAIL) ", text, re.MULTILINE) == ["ok", "ok", "warn", "FAIL"]
+    assert re.findall(r"^(ok|warn|FAIL) ", text, re.MULTILINE) == ["FAIL", "warn", "ok", "ok"]
     assert text.endswith("\n2 ok, 1 warning, 1 failure\n")
     assert done.returncode == 1
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    brief = in_process(capsys, "doctor").stdout.decode()
+    assert re.findall(r"^(ok|warn|FAIL) ", brief, re.MULTILINE) == ["FAIL", "warn"]
 
 
 @pytest.mark.parametrize(("workers", "crossing"), [(2, 60_000), (8, 20_000)])

@@ -150,7 +150,7 @@ def test_doctor_finds_differences_within_the_set(nodes):
         client.execute_command("ACL", "SETUSER", "reader", "on", ">secret", "+get")
         client.config_set("maxmemory-policy", "noeviction")
         client.config_set("maxmemory", "32mb")
-    for part in (f"32.0 MiB on {name(standby)}", f"noeviction on {name(standby)}", "ACL users: digest"):
+    for part in (f"32.0 MB on {name(standby)}", f"noeviction on {name(standby)}", "ACL users: digest"):
         # A process that needs over a second to answer is left out of the comparison.
         wait_until(lambda part=part: part in doctor(primary)["set options"].finding, SETTLE_S, part)
 

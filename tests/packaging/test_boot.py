@@ -216,7 +216,7 @@ def a_logout_spares_the_service_and_its_clients(vm: Machine) -> None:
 def a_limit_below_the_memory_is_refused(vm: Machine) -> None:
     vm.sh(f"systemctl set-property {UNIT} MemoryMax=300M")
     check = vm.doctor("container memory of main")
-    assert check["level"] == "fail" and "limit 300 MiB" in check["finding"]
+    assert check["level"] == "fail" and "limit 300 MB" in check["finding"]
     assert check["command"].startswith(f"systemctl set-property {UNIT}.service MemoryMax=")
     vm.sh(f"! systemctl restart {UNIT}")
     vm.sh(f"systemctl stop {UNIT}; systemctl reset-failed")

@@ -86,7 +86,7 @@ def test_data_survive_a_restart_and_a_kill(sh: Shell):
     for step in ("podman start cache", "podman restart cache", "podman kill cache; podman wait cache; podman start cache"):
         sh(f"{step}; {WAIT}")
         assert sh("podman run --rm --ipc=container:cache shmcache get greeting") == "hello"
-    assert "limit 6144 MiB" in doctor(sh)["container memory"]["finding"]
+    assert "limit 6144 MB" in doctor(sh)["container memory"]["finding"]
     # A neighbour must not take its own limits for the cache's.
     beside = doctor(sh, "run --rm --ipc=container:cache --pid=container:cache")
     assert "container memory" not in beside and beside["processes"]["level"] == "warn"
