@@ -25,7 +25,10 @@ def copy_files(chain, wait_for_write):
         wait_until(is_saved, 120, "a snapshot")
     wait_for_write()
     with stopped(chain.primary.child_pid("keeper")):
-        shutil.copytree(chain.data_dir, chain.folder / "copy" / "data")
+        # The relay may rename its temporary file meanwhile.
+        shutil.copytree(
+            chain.data_dir, chain.folder / "copy" / "data", ignore=shutil.ignore_patterns("ancestry.new")
+        )
 
 
 def observe_files(chain, states, workers):
