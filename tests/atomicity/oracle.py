@@ -111,7 +111,8 @@ class Oracle:
         self._chain.wait_equal(states.workload.is_full)
         # The digests cover neither elements nor function libraries.
         ports = [one.client for one in self._observers if one.name.endswith("port")]
-        wait_until(lambda: states.is_same_at(ports), SETTLE_S_MAX, "all nodes give the same replies")
+        what = f"all nodes give the same replies to the reads of {states.workload.name}"
+        wait_until(lambda: states.is_same_at(ports), SETTLE_S_MAX, what)
 
     def _strike(self, fault):
         """Returns the fault's label for findings."""
@@ -130,6 +131,8 @@ class Oracle:
 def run(tally, workers, pattern="", has_peers=False, **targets):
     """Divide the targets among the chains, each of which is given by its three worker counts."""
     workloads = [workload for workload in WORKLOADS if re.search(pattern, workload.name)]
+    # Peers do not share their function libraries.
+    workloads = [workload for workload in workloads if not (has_peers and workload.name == "FUNCTION")]
     assert workloads, f"no workload matches {pattern}"
     for number, counts in enumerate(workers, 1):
         with contextlib.ExitStack() as stack:
