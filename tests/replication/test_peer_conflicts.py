@@ -7,6 +7,7 @@ import time
 import pytest
 
 from shmcache import _engine
+from tests.support import peer_sites
 from tests.support.instance import wait_until
 from tests.support.peer_commands import read
 from tests.support.peer_sites import Site, connect, heal
@@ -291,3 +292,23 @@ def test_a_deletion_of_a_huge_set_keeps_a_concurrent_member(peers):
     b("SADD", KEY, "new")
     heal(a, b)
     assert [site("SMEMBERS", KEY) for site in peers] == [[b"new"]] * 2
+
+
+def test_a_peer_whose_data_have_grown_evicts_their_excess_gradually(monkeypatch):
+    """As after an upgrade, B's copy of A's data exceeds B's limit."""
+    members = [word for number in range(200) for word in (number, b"%040d" % number)]
+    monkeypatch.setattr(peer_sites, "MEMORY_BYTES", 64 << 20)
+    with Site(1) as a:
+        monkeypatch.setattr(peer_sites, "MEMORY_BYTES", 16 << 20)
+        with Site(2, policy="allkeys-lru") as b:
+            for number in range(700):
+                a("ZADD", f"board:{number}", *members)
+            b.follow(a).overrun()
+            heal(a, b)
+            assert b("DBSIZE") == 700 and b.owners[0].memory[0] > 18 << 20
+            for number in range(200):
+                evicted = b.total("evicted")
+                a("ZADD", f"new:{number}", *members)
+                heal(a, b)
+                assert b.total("evicted") - evicted < 10
+            assert b.owners[0].memory[0] <= 16 << 20

@@ -73,7 +73,7 @@ impl Owner {
             if end <= start {
                 return Ok(());
             }
-            owner.admit_loaded();
+            owner.admit_loaded(&record);
             let may_be_trim = record.more && record.effect == Effect::Delete && group.is_empty();
             if let Some((bytes, count)) = may_be_trim.then(|| owner.replay_trim(&data[start..])).flatten() {
                 (start, effective) = (start + bytes, effective + count);

@@ -9,6 +9,7 @@ use crate::owner::create::page_limit;
 use crate::owner::Owner;
 use shm::layout::classes::COLLECTION_BYTES;
 use shm::layout::{Offset, PAGE_BYTES};
+use shm::log::Record;
 
 /// Data that exceed the limit by this fraction of it even without that allowance did not fit in an earlier release either.
 /// It allows for a limit that the supervisor has not yet adjusted to the shard's use.
@@ -80,14 +81,20 @@ impl Owner {
         self.budget.has_loaded_data |= self.tally.keys + self.tally.parts == 0 && !self.has_dropped();
     }
 
-    /// Before each of these records.
+    /// Before each of these records. Another peer's command is no loaded data: it evicts as a client's write does.
     #[inline]
-    pub(in crate::owner) fn admit_loaded(&mut self) {
-        if self.budget.has_loaded_data && self.allowance_bytes() > 0 {
+    pub(in crate::owner) fn admit_loaded(&mut self, record: &Record) {
+        let is_command = || record.event != 0 && self.is_active_active() && self.evicts() && !self.is_loading();
+        if self.budget.has_loaded_data && self.allowance_bytes() > 0 && !is_command() {
             let reserve_end = || page_limit(self.memory_bytes()) * PAGE_BYTES;
             let limit = if self.evicts() { self.memory_bytes() } else { reserve_end() };
             self.budget.admission.raised_limit = limit.saturating_add(self.allowance_bytes());
         }
+    }
+
+    /// Whether the running records may use the allowance.
+    pub(super) fn admits_loaded(&self) -> bool {
+        self.is_loading() || self.budget.has_loaded_data && self.budget.admission.raised_limit != 0
     }
 
     /// After such records.

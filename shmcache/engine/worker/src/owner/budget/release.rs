@@ -130,7 +130,7 @@ impl Owner {
         let is_strict = self.memory_bytes() >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
         self.free_dying()
             || is_strict
-                && !self.is_loading()
+                && !self.admits_loaded()
                 && self.budget.credit.bytes == 0
                 && !self.cache_has_room(SLAB_BYTES)
                 && (self.draw_pages(SLAB_BYTES) == Ok(true) || self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR))
