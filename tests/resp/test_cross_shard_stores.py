@@ -196,6 +196,22 @@ def test_the_memory_of_set_algebra_follows_its_result(three, line):
         client.delete(*keys)
 
 
+@pytest.mark.slow
+def test_large_members_with_neighbouring_scores_are_not_read_at_once(three):
+    large = {b"%0500000d" % n: 0 for n in range(80)}
+    with shmcache.connect(three.url, timeout=60) as client:
+        client.zadd("{c}uneven", large | {b"short%d" % n: n + 1 for n in range(20_000)})
+        client.zadd("{b}other", {b"short%d" % n: 1 for n in range(19_990, 41_000)})
+        pids = [three.worker_pid(shard) for shard in range(3)]
+        for pid in pids:
+            Path(f"/proc/{pid}/clear_refs").write_text("5")
+        before = [peak_bytes(pid) for pid in pids]
+        found = client.execute_command("ZINTER", 2, "{b}other", "{c}uneven")
+        assert found == [b"short%d" % n for n in range(19_990, 20_000)]
+        assert all(peak_bytes(pid) - old < 32 << 20 for pid, old in zip(pids, before, strict=True))
+        client.delete("{c}uneven", "{b}other")
+
+
 def peak_bytes(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
 

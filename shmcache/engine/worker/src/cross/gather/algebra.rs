@@ -147,7 +147,7 @@ impl<'a> Remote<'a> {
 
 impl Sources for Remote<'_> {
     type Name = Rc<[u8]>;
-    /// A position, or the cursor of SSCAN. None after the last page.
+    /// A position, or the cursor of a scan. None after the last page.
     type Cursor = Option<u64>;
 
     fn size(&self, at: usize) -> usize {
@@ -167,7 +167,8 @@ impl Sources for Remote<'_> {
                 return Ok(held.clone());
             }
             let first = from.to_string();
-            if source.kind == Kind::Zset {
+            // Large members may be neighbours by rank. A scan is slower, but it spreads them over its pages.
+            if source.kind == Kind::Zset && source.bytes <= HELD_BYTES_MAX {
                 let next = from + count as u64;
                 *cursor = (next < source.size as u64).then_some(next);
                 let last = (next - 1).to_string();
@@ -178,16 +179,16 @@ impl Sources for Remote<'_> {
                         .at(shard, &[b"ZRANGE", key, first.as_bytes(), last.as_bytes(), b"WITHSCORES"])?,
                 );
             }
-            let step = self.owner.at(
-                shard,
-                &[b"SSCAN", key, first.as_bytes(), b"COUNT", count.to_string().as_bytes()],
-            )?;
+            let scan = if source.kind == Kind::Set { b"SSCAN" } else { b"ZSCAN" };
+            let step = self
+                .owner
+                .at(shard, &[scan, key, first.as_bytes(), b"COUNT", count.to_string().as_bytes()])?;
             let [Answer::Bytes(next), found] = elements(&step) else {
                 return Err(Malformed.into());
             };
             *cursor = Some(cursor_arg(next)?).filter(|&next| next != 0);
             if !elements(found).is_empty() {
-                return members_of(Kind::Set, found);
+                return members_of(source.kind, found);
             }
         }
         Ok(Vec::new())
