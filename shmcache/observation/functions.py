@@ -40,7 +40,7 @@ def functions_in(shards: Iterable[Mapping[str, Any]]) -> list[Row]:
 
 
 def described_key(name: bytes, functions: Iterable[Row]) -> bytes:
-    """A key for people: every call of a memoized function reads its own tag, so that stands for the function."""
+    """A key for people. Every call of a memoized function reads its own tag, which stands for it."""
     match = _FUNCTION_TAG.search(name)
     owners = (row["name"] for row in functions if match and row["tag"] == match[1].decode())
     return next((owner.encode() for owner in owners), name)
