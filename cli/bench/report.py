@@ -87,8 +87,8 @@ SECTIONS: Final = {
     ),
     "memory": Section(
         "Memory per key",
-        "The first row is the overhead of a million strings, in addition to key and value. The others count "
-        "the whole key. [Further results](further.md#memory-of-collections) has more collections.",
+        "The overhead is that of a million strings, in addition to key and value. "
+        "[Collections](further.md#memory-of-collections) count with all their bytes.",
         "--keys 1000000 --rows keys,collections",
         "--keys 50000 --rows keys",
         "committed pages|^(hash|sorted set) of 1,000 x 12 |integers",
@@ -184,9 +184,8 @@ GROUPS: Final = {
     ),
     "stalls": (
         "Slow calls",
-        "One connection sends 4,000 requests a second. The result is the median of runs that alternate "
-        "between new servers, and counts from when a request was due. The column `p99` "
-        "is that of the SETs alone, from when they were sent.",
+        "One connection sends 4,000 requests a second. The result counts from when a request was due. The "
+        "column `p99` is that of the SETs alone, from when they were sent.",
     ),
     "patterns": ("Request patterns", "One redis-py client over loopback. shmcache has four workers."),
     "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
