@@ -88,6 +88,11 @@ pub(super) fn number_at(name: &[u8], at: usize) -> u64 {
     )
 }
 
+#[inline(never)]
+fn hash_of(name: &[u8]) -> u64 {
+    xxh3_64(name)
+}
+
 /// Rebuild a stream entry's compact value from the leaf's field names and the entry's values.
 fn join_fields(mut names: &[u8], mut values: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let (start, mut count) = (out.len(), 0u32);
@@ -108,7 +113,7 @@ impl Format {
         let sort = match self {
             // The record of a long name's deletion has its digest, but not all of the name.
             Format::Members | Format::Fields if name.len() > MAX_NAME_BYTES => number_at(blake3::hash(name).as_bytes(), 0),
-            Format::Members | Format::Fields | Format::ScoresByMember => xxh3_64(name),
+            Format::Members | Format::Fields | Format::ScoresByMember => hash_of(name),
             Format::Scores => score_sort(score_of(value)),
             Format::Chunks | Format::Groups => number_at(name, 0),
             Format::Entries => number_at(name, 1),
@@ -349,7 +354,7 @@ impl<'a> Leaf<'a> {
     }
 
     /// Without `needs_place`, the place of a missing key is arbitrary. Finding it costs some hashing.
-    #[inline]
+    #[inline(never)]
     pub fn find(&self, key: Key, needs_place: bool) -> Result<Place, Torn> {
         // Each arm gets a loop without branches on the format.
         let with = |format| Leaf { format, ..*self };
@@ -369,7 +374,7 @@ impl<'a> Leaf<'a> {
         while at < self.items.len() {
             let (item, end) = self.item_at(at)?;
             // A scan seeks its cursor with an empty name, which is not the element of that name.
-            if same(item.name, key.name) && (!key.name.is_empty() || key.sort == xxh3_64(&[])) {
+            if same(item.name, key.name) && (!key.name.is_empty() || key.sort == hash_of(&[])) {
                 return Ok(Place { item: at..end, before });
             }
             if needs_place {

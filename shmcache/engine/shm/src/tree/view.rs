@@ -59,7 +59,6 @@ pub struct Buffers {
 }
 
 /// The element of the single leaf at a position.
-#[inline]
 pub fn single_in<'a>(pages: &'a impl Pages, at: u64, has_value: bool, buffers: &'a mut Buffers) -> Result<Element<'a>, Torn> {
     let (meta, Buffers { leaf, element }) = (pages.open(at)?, buffers);
     let deadline = if meta.has_deadline() { pages.words::<3>(at)[2] } else { 0 };
@@ -197,23 +196,23 @@ impl<P: Pages> View<'_, P> {
         Ok(low.saturating_sub(1))
     }
 
-    /// Find a key. `take` gets its element if there is one, and with `RANKS` the rank that the key has or would have.
-    #[inline(always)]
-    fn search<const RANKS: bool, T>(&mut self, key: Key, take: impl FnOnce(Option<Element>, u64) -> T) -> Result<T, Torn> {
+    /// The key's element if there is one, and with `needs_rank` the rank that the key has or would have.
+    #[inline(never)]
+    fn search(&mut self, key: Key, needs_rank: bool) -> Result<(Option<Element<'_>>, u64), Torn> {
         let (mut slot, mut above, mut before) = (self.top, LEVELS_MAX, 0u64);
         if slot.is_empty() {
-            return Ok(take(None, 0));
+            return Ok((None, 0));
         }
         while !slot.is_single() {
             let node = self.node(slot, above)?;
             if node.level == 0 {
                 let leaf = Self::leaf(self.pages, self.format, node, &mut self.buffers.leaf)?;
-                let place = leaf.find(key, RANKS)?;
+                let place = leaf.find(key, needs_rank)?;
                 let found = (!place.item.is_empty()).then(|| leaf.element_at(place.item.start, &mut self.buffers.element));
-                return Ok(take(found.transpose()?.map(|found| found.0), before + place.before));
+                return Ok((found.transpose()?.map(|found| found.0), before + place.before));
             }
             let number = self.child(node, key)?;
-            if RANKS {
+            if needs_rank {
                 before += (0..number).map(|number| self.slot(node, number).count()).sum::<u64>();
             }
             (slot, above) = (self.slot(node, number), node.level);
@@ -221,22 +220,22 @@ impl<P: Pages> View<'_, P> {
         // Even a miss opens the leaf, which validates the slots above it.
         self.pages.open(slot.at())?;
         Ok(match self.compare_first(slot, above, key)? {
-            Ordering::Less => take(None, before + slot.count()),
-            Ordering::Equal => take(Some(self.single(slot, !RANKS)?), before),
-            Ordering::Greater => take(None, before),
+            Ordering::Less => (None, before + slot.count()),
+            Ordering::Equal => (Some(self.single(slot, !needs_rank)?), before),
+            Ordering::Greater => (None, before),
         })
     }
 
     /// Call `take` with the key's element, even if that has expired.
     #[inline]
     pub fn get<T>(&mut self, key: Key, take: impl FnOnce(Element) -> T) -> Result<Option<T>, Torn> {
-        self.search::<false, _>(key, |found, _| found.map(take))
+        Ok(self.search(key, false)?.0.map(take))
     }
 
     /// The rank that the key has or would have, and whether it exists.
     #[inline]
     pub fn rank(&mut self, key: Key) -> Result<(u64, bool), Torn> {
-        self.search::<true, _>(key, |found, rank| (rank, found.is_some()))
+        self.search(key, true).map(|(found, rank)| (rank, found.is_some()))
     }
 
     /// Visit the elements from the first or from the last one on, after skipping `skip` ranks, until `visit` breaks.
@@ -255,13 +254,14 @@ impl<P: Pages> View<'_, P> {
         }
     }
 
+    /// The visitor is dynamic, because a copy of this function for each caller would make the build much longer.
     fn visit_below(
         &mut self,
         slot: Slot,
         above: u8,
         skip: &mut u64,
         is_reverse: bool,
-        visit: &mut impl FnMut(Element, u64) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(Element, u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, Torn> {
         let mut offer = |element: Element| match skip.checked_sub(element.count().max(1)) {
             Some(left) => {

@@ -72,7 +72,6 @@ impl<'a> Items<'a> {
     }
 
     /// The same, and the position of its value if it is packed.
-    #[inline]
     pub fn locate(self, key: Key) -> Option<(Item<'a>, Option<u64>)> {
         let mut buffers = Buffers::default();
         let (mut view, mut slot, mut above) = (self.view(&mut buffers), self.top, LEVELS_MAX);
@@ -170,6 +169,11 @@ impl<'a> Items<'a> {
 
     /// Visit the elements from this rank on, until `visit` returns false. A single leaf comes with its entry.
     pub fn each(self, rank: usize, mut visit: impl FnMut(Element, Option<Offset>) -> bool) -> bool {
+        self.each_dynamic(rank, &mut visit)
+    }
+
+    /// All callers share this copy of the loop, which shortens the build.
+    fn each_dynamic(self, rank: usize, visit: &mut dyn FnMut(Element, Option<Offset>) -> bool) -> bool {
         let mut buffer = Vec::new();
         self.leaves(rank).all(|(mut next, slot)| {
             if slot.is_single() {
