@@ -98,7 +98,7 @@ SECTIONS: Final = {
         "The primary and the replica have half of the cores each, and "
         "`--workers 1 --log-size 64MB --curve off`.",
         only="^sustained|^throughput|^lag.*p99|^full sync|^SET p99 during|^SET, then WAIT 1, pair"
-        "|^SET and WAIT 1 in a pipeline, pair|^SET with ack=1, (pair|p99)",
+        "|^SET and WAIT 1 in a pipeline, pair|^SET with ack=1, pair",
     ),
     "persistence": Section(
         "Persistence",
