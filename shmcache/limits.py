@@ -380,6 +380,8 @@ VIEW_ROWS_MAX: Final = 20
 """Hot keys, slow commands and patterns that `top` and the page show."""
 VIEW_NAME_CELLS_MAX: Final = 200
 """They cut a longer name or command."""
+VIEW_WARNING_CELLS_MAX: Final = 1_000
+"""They cut a longer warning. An archive's error fits, with its cause at the end."""
 PAGE_CONNECTIONS_MAX: Final = 16
 """Connections to the web page at a time; one more is closed at once."""
 PAGE_REQUEST_BYTES_MAX: Final = 8_192

@@ -229,8 +229,8 @@ def check_layout(region: str, found: int | None, own: int) -> Check:
         return Check(name, "warn", "not a shmcache region", advice, command_for(instance_of(region) or region, "doctor", "--clean"))
     if found != own:
         advice = "restart the instance with --cold; only the data in its --data-dir is kept"
-        return Check(name, "fail", f"version {found}, this release uses {own}", advice, serve_option="--cold")
-    return Check(name, "ok", f"version {own}")
+        return Check(name, "fail", f"format version {found}, this release uses {own}", advice, serve_option="--cold")
+    return Check(name, "ok", f"format version {own}")
 
 
 def check_stale(instance: str, alive: bool, allocated_bytes: int) -> Check:

@@ -97,7 +97,7 @@ def view(found: dict[str, Any]) -> Group:
 
 def _functions(rows: list[dict[str, Any]]) -> Group:
     table = Table(box=None, pad_edge=False)
-    table.add_column("function or pattern", overflow="fold")
+    table.add_column("function", overflow="fold")
     for title in ("hits", "loads", "waits", "mean load ms", "saved s"):
         table.add_column(title, justify="right", no_wrap=True)
     for row in rows[:_CHANNELS_SHOWN]:

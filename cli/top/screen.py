@@ -37,7 +37,7 @@ BUSY %       worker utilization; near 100 the worker is saturated
 LAST MINUTE  OPS/S, on one scale for all shards
 SHARE        share of all accesses, from samples; f(*) is every call of f
 TOOK         execution time; the number before the command is its shard
-WAITS        callers that waited for another's load; ~ is an estimate; - unknown
+WAITS        callers that waited for another's load; ~ estimated, - unknown
 
 Past events             shmcache history
 Memory by key pattern   shmcache stats memory
@@ -92,7 +92,7 @@ class Screen:
             lines += [Line(""), *map(Line, _HELP.splitlines())]
         else:
             warnings = [f"the metrics are stale: {self.trouble}"] if self.trouble else view["warnings"]
-            lines += [*_summary(view), *_warnings([self._fit(text, width - 2).rstrip() for text in warnings], width)]
+            lines += [*_summary(view), *_warnings([self._fit(text, width - 2, end=width // 3).rstrip() for text in warnings], width)]
             lines += self._tables(view, width, rows - 1 - len(lines))
         lines = lines[: max(1, rows - 1)]
         if has_keys and rows > 1:
@@ -101,14 +101,20 @@ class Screen:
         return [Line(self._fit(line.text.rstrip(), width).rstrip(), line.style) for line in lines]
 
     def _fit(self, text: str, width: int, end: int = 0) -> str:
-        """Printable text of exactly `width` cells. A cut spares the last `end` characters: keys often differ only there."""
+        """Printable text of exactly `width` cells. A cut spares the last `end` characters, where keys differ and errors name their cause."""
         text = shown(text).encode(self._encoding, "backslashreplace").decode(self._encoding)
         tail = "" if cell_len(text) <= width else "..." + text[len(text) - end :]
         return set_cell_size(text, max(0, width - cell_len(tail))) + tail
 
     def _fit_call(self, name: str, width: int) -> str:
-        """A long key of a memoized call keeps its function's name and its last arguments."""
-        return self._fit(name if cell_len(name) <= width else short_call(name), width, end=6)
+        """A long key of a memoized call keeps its function's name, and its last arguments if there is room."""
+        if cell_len(name) <= width or (call := short_call(name)) == name:
+            return self._fit(name, width, end=6)
+        return self._fit(call, width, end=max(0, min(6, width - cell_len(call.partition("(")[0] + "(..."))))
+
+    def _fit_command(self, head: str, command: str, width: int) -> str:
+        word, _, rest = command.partition(" ")
+        return self._fit(f"{head} {word} {rest if cell_len(head + command) < width else short_call(rest)}", width)
 
     def _title(self, view: Row, width: int) -> Line:
         left = f"{view['instance']}  {view['role']}" + (f", epoch {view['epoch']}" if view["epoch"] else "")
@@ -199,7 +205,7 @@ class Screen:
 
         keys = [key(row["shown"], f"{_percent(row['share'])} %", _count(row["ops_per_s"])) for row in view["hot_keys"] or ()]
         commands = [
-            command(f"{_clock(row['time'], view['time'])} {row['shard']} {row['command']}", _duration(row["took_s"]))
+            command(self._fit_command(f"{_clock(row['time'], view['time'])} {row['shard']}", row["command"], half - 5), _duration(row["took_s"]))
             for row in view["slow_commands"]
         ]
         no_keys = key("(not available)" if view["hot_keys"] is None else "(none)")

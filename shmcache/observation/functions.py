@@ -11,7 +11,7 @@ from ..protocol.shm.regions import opened
 
 Row = dict[str, Any]
 _FUNCTION_TAG: Final = re.compile(rb"tag:([0-9a-f]{12})(:\d+)?\Z")
-_QUALIFIERS: Final = re.compile(r"\A[^(]*\.(\w+)(?:\.[0-9a-f]{12}(?=\()|(?=\(\*\)\Z))")
+_QUALIFIERS: Final = re.compile(r"\A.*?\.([\w<>]+)(?:\.[0-9a-f]{12}(?=\()|(?=\(\*\)\Z))")
 _LOAD_COMMANDS: Final = (b"LEASE", b"FILL", b"LEAVE")
 
 
@@ -51,8 +51,10 @@ def short_call(text: str) -> str:
     return _QUALIFIERS.sub(r"\1", text, count=1)
 
 
-def described_command(words: list[bytes]) -> bytes:
+def described_command(words: list[bytes], functions: Iterable[Row] = ()) -> bytes:
     """A command for people: `Cache` has sent these for a load, whose token and value mean nothing to them."""
+    if len(words) > 1:
+        words = [words[0], described_key(words[1], functions), *words[2:]]
     if len(words) > 1 and words[0].upper() in _LOAD_COMMANDS:
         return b"%b %b" % (words[0], words[1])
     if len(words) > 2 and words[0] == b"UNCOUNTED":

@@ -4,6 +4,7 @@ import contextlib
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
@@ -84,6 +85,19 @@ def test_memoized_functions_have_rows(cache, client, instance, prefix, options):
     assert row["mean_load_s"] >= 0.01 and row["saved_s"] == 6 * row["mean_load_s"]
     tag = f"{prefix}tag:{row['tag']}".encode()
     assert client.exists(tag) and described_key(tag, [row]) == row["name"].encode()
+
+
+def test_hits_alone_name_a_functions_tag(cache, client, instance, prefix):
+    """As at a replica or after a start from disk, the result is there, but the table has seen no load."""
+
+    def function():
+        return 1
+
+    memoized = cache.memoize(function, ttl=60)
+    with mock.patch.object(type(cache._state), "count_function"), counted(client, cache, 1, 1):
+        assert memoized() == memoized()
+    row = row_of(instance, prefix, function)
+    assert row["loads"] == 0 and client.exists(f"{prefix}tag:{row['tag']}")
 
 
 @pytest.mark.parametrize("make", ["shm", "tcp"], indirect=True)

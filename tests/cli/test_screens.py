@@ -42,6 +42,8 @@ def test_help_is_plain_text_without_types_of_switches(capsys: Capture, words: tu
     [
         ("shop:app.prices.price.e7a08d6c4bc6(3, 'a.b(')", "price(3, 'a.b(')"),
         ("shop:app.Cart.total(*)", "total(*)"),
+        ("shop(eu):app.price.e7a08d6c4bc6(3,)", "price(3,)"),
+        ("shop:app.<lambda>.e7a08d6c4bc6(3,)", "<lambda>(3,)"),
         ("report.pdf(1)", "report.pdf(1)"),
     ],
 )

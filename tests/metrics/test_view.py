@@ -108,6 +108,25 @@ def test_small_screen_has_every_table_and_the_worst_shards():
     assert more == f"and {64 - len(shards)} more"
 
 
+def test_80_columns_keep_names_of_functions_and_causes():
+    row = dict.fromkeys(("hits", "loads", "waits", "mean_load_s", "saved_s"), 0) | {"name": "shop:app.price(*)", "tag": "9d4ba1bba892"}
+    keys = [b"shop:app.get_user_%b.e7a08d6c4bc6(1042,)" % name for name in (b"profile", b"permissions")]
+    commands = [b"GET", b"shop:tag:9d4ba1bba892"], [b"FILL", b"shop:app.views.basket.e7a08d6c4bc6(3,)", b"7", b"value"]
+    disk = {"snapshot_overdue": True, "last_error": "a long address " * 20 + "Connection refused"}
+    after = replace(
+        reading(1, [shard(functions=[row])], keeper=disk),
+        hot_keys=[{"name": key, "share": 0.1, "ops_per_s": 1} for key in keys],
+        slow_logs={0: [(1, 1, 0, 0, words) for words in commands]},
+    )
+    screen = Screen(1)
+    screen.add(view(reading(0, [shard()]), after))
+    text = "\n".join(line.text for line in screen.lines(80, 24))
+    for wanted in ("get_user_profil", "get_user_permis", "GET shop:app.price(*)", "FILL basket(3,)", "Connection refused"):
+        assert wanted in text
+    screen.press("?")
+    assert not any(line.text.endswith("...") for line in screen.lines(80, 24))
+
+
 def test_a_wide_screen_shows_each_shard_s_limit():
     borrower = shard(used_bytes=3 << 20, memory_bytes=4 << 20, ceiling_bytes=5 << 20, released_bytes=6 << 20, refaults=7)
     screen = Screen(1)

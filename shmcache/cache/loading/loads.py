@@ -29,7 +29,7 @@ from ..state import MISSING, UNSURE, system_ms
 from ..store import NO_ENTRY, Entry, Store
 from .flights import Flight, Outcome
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
-from .rows import Row
+from .rows import Row, tag_of
 from .scopes import own_scope, refreshes_inline
 from .spellings import spelled, values_in
 from .variants import variant_key, variant_rules
@@ -408,8 +408,8 @@ class _Call:
             # Tasks that the load has started have a copy of the context.
             under_way.clear()
             _loading.set(outer)
-            load_us, tag = abs(int((time.monotonic() - began) * 1e6)), self._function.tag if type(self._function) is Row else 0
-            self._state.count_function(self._function, (0, 0, len(names), load_us, tag))
+            load_us = abs(int((time.monotonic() - began) * 1e6))
+            self._state.count_function(self._function, (0, 0, len(names), load_us, tag_of(self._function)))
 
     async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""

@@ -22,7 +22,7 @@ from ...protocol import forks
 from ..background import Command, Renewal, Renewals
 from ..outages.outage import Outage
 from ..replica_sets.acks import without_ack
-from .rows import row_name
+from .rows import row_name, tag_of
 
 Counts = tuple[int, int, int, int, int]
 """A function's hits, waits, loads, microseconds of loading and tag."""
@@ -66,7 +66,7 @@ class Reports:
             self._schedule()
 
     def credit(self, load: object, hits: int) -> None:
-        self.count_function(row_name(self._prefix, load), (hits, 0, 0, 0, 0))
+        self.count_function(row_name(self._prefix, load), (hits, 0, 0, 0, tag_of(load)))
 
     def _schedule(self) -> None:
         if not forks.is_before_fork():

@@ -14,6 +14,11 @@ class Row(bytes):
     """The hex digits of the function's own tag, as a number."""
 
 
+def tag_of(load: object) -> int:
+    """Hits report it as well as loads, because a replica or a restored instance may see no load."""
+    return load.tag if type(load) is Row else 0
+
+
 def _inner(load: Any) -> Any:
     """What a method, a partial or a decorator calls, or None. It runs no `__getattr__` of a lazy object."""
     if type(load) is MethodType:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
+from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX, VIEW_WARNING_CELLS_MAX
 from ...observation import cluster_text
 from ...observation.backups import backup_troubles
 from ...observation.cluster_status import move_progress
@@ -72,12 +72,12 @@ def view(before: Reading, after: Reading) -> Row:
         "shards": shards,
         "hot_keys": None if after.hot_keys is None else [_hot_key(key, functions) for key in after.hot_keys],
         "functions": [row | {"shown": _short(row["name"].encode())} for row in functions[:VIEW_ROWS_MAX]],
-        "slow_commands": _slow_commands(after.slow_logs),
+        "slow_commands": _slow_commands(after.slow_logs, functions),
         "replication": list(_replication(figures.relay, figures.cluster)) if figures.relay else [],
         "cluster": figures.cluster and _cluster(figures.cluster, figures),
         "disk": _disk(after),
     }
-    return found | {"warnings": [shown(text, VIEW_NAME_CELLS_MAX) for text in _warnings(found, after)]}
+    return found | {"warnings": [shown(text, VIEW_WARNING_CELLS_MAX) for text in _warnings(found, after)]}
 
 
 def named(name: bytes, database: int | None) -> Row:
@@ -135,10 +135,10 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
     return row | {"hit_ratio": hit_ratio(row)}
 
 
-def _slow_commands(logs: dict[int, Any]) -> list[Row]:
+def _slow_commands(logs: dict[int, Any], functions: list[Row]) -> list[Row]:
     entries = [(at_us, shard, took_us, words) for shard, log in logs.items() for at_us, took_us, _, _, words in log]
     return [
-        {"time": at_us / 1e6, "shard": shard, "took_s": took_us / 1e6, "command": _short(described_command(words))}
+        {"time": at_us / 1e6, "shard": shard, "took_s": took_us / 1e6, "command": _short(described_command(words, functions))}
         for at_us, shard, took_us, words in sorted(entries, reverse=True)[:VIEW_ROWS_MAX]
     ]
 
@@ -179,7 +179,7 @@ def _disk(reading: Reading) -> Row | None:
         "snapshot_bytes": snapshot.get("bytes"),
         "snapshot_overdue": bool(keeper.get("snapshot_overdue")),
         "writes_since_snapshot": keeper.get("records_since_snapshot"),
-        "last_error": shown(file.get("last_error") or keeper.get("last_error") or "", VIEW_NAME_CELLS_MAX),
+        "last_error": shown(file.get("last_error") or keeper.get("last_error") or "", VIEW_WARNING_CELLS_MAX),
     }
 
 

@@ -352,7 +352,8 @@ impl PyFetcher {
         // A memoized function passes its `Row`, which is a subclass of bytes.
         let is_row = load.is_instance_of::<PyBytes>() && !load.is_exact_instance_of::<PyBytes>();
         let row = if is_row { load.clone() } else { row_name.bind(load.py()).call1((load,))? };
-        reader.count_function(row.extract()?, [hits.saturating_mul(weight), 0, 0, 0, 0]);
+        let tag = if is_row { row.getattr(pyo3::intern!(load.py(), "tag"))?.extract()? } else { 0 };
+        reader.count_function(row.extract()?, [hits.saturating_mul(weight), 0, 0, 0, tag]);
         Ok(())
     }
 

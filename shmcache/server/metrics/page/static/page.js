@@ -282,7 +282,7 @@ function drawTraffic(now) {
     ["Released", (row) => size(row.released_bytes), "wide"],
   ]));
   fill("functions", table(now.functions ?? [], "No memoized function or get_or_compute has loaded a value.", [
-    ["Function or pattern", (row) => row.shown, "name"],
+    ["Function", (row) => row.shown, "name"],
     ["Hits", (row) => count(row.hits)],
     ["Loads", (row) => count(row.loads)],
     ["Waits", (row) => count(row.waits)],
