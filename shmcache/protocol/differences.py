@@ -138,8 +138,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("ZINTER, ZINTERSTORE, ZUNION, ZUNIONSTORE", "AGGREGATE COUNT of Redis 8 is not supported."),
     (
         "ZADD",
-        "Only a large sorted set preserves the score -0. Hexadecimal scores of over 53 bits are rounded "
-        "digit by digit; Redis rounds once.",
+        "As in Redis 8.8, only a large sorted set preserves the score -0. Hexadecimal scores of over 53 bits "
+        "are rounded digit by digit; Redis rounds once.",
     ),
     (
         "ZSCAN",
