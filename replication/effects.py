@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, NamedTuple, final
+from typing import Any, Literal, NamedTuple, final
 
 from shmcache.protocol.shm.replication import Completeness, Identity, ReplicationRegion, Word
 
-from .messages import Message, T, decode
+from .messages import Message, decode
 from .succession.ancestry import Ancestry, pack
 
 Lane = Literal["router", "relay"] | int
@@ -27,7 +27,7 @@ class Caller(NamedTuple):
     has_checksum: bool = False
 
 
-class Future(Generic[T]):
+class Future[T]:
     """A result that a later event brings. The waiting state polls it, and cancels by dropping it."""
 
     def __init__(self, kind: type[T] | None = None) -> None:

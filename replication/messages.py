@@ -5,7 +5,7 @@ have defaults. The handshake refuses a release that is too old.
 """
 
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass
-from typing import Annotated, Any, ClassVar, TypeVar, dataclass_transform
+from typing import Annotated, Any, ClassVar, dataclass_transform
 
 from pydantic import ConfigDict, Field, InstanceOf, StrictBytes, ValidationError
 
@@ -20,7 +20,6 @@ from .succession.ancestry import U32, U64, Address, Members, Name, Term, Terms, 
 from .succession.rules import Copy, Meeting
 from .succession.seen import Seen
 
-T = TypeVar("T")
 Shard = Annotated[int, Field(ge=0, lt=SHARDS_MAX)]
 Slot = Annotated[int, Field(ge=0, lt=SLOTS)]
 Text = Annotated[str, Field(max_length=RELAY_TEXT_CHARS_MAX)]
@@ -51,7 +50,7 @@ def encode(value: Any) -> Any:
     return {str(key): item for key, item in value.items()} if isinstance(value, dict) else value
 
 
-def decode(kind: type[T], value: object) -> T | Exception:
+def decode[T](kind: type[T], value: object) -> T | Exception:
     """An error reply stays what it is, and a malformed message becomes a ProtocolError."""
     try:
         return value if isinstance(value, Exception) else adapter(kind).validate_python(value)

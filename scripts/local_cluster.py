@@ -157,7 +157,7 @@ class LocalCluster:
                         return False
                 check_ready(self._instance(node), 1.0)
                 socket.create_connection((HOST, self._redis_ports[node]), 1.0).close()
-        except (ShmcacheError, OSError):
+        except ShmcacheError, OSError:
             return False
         return True
 

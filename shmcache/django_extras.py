@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, cast
 
 from django.conf import settings
 from django.core.cache.backends.base import BaseCache, get_key_func
@@ -20,10 +20,6 @@ from .client.lock import Lock
 from .client.unsupported import _Missing
 from .errors import OutcomeUnknown, ShmcacheError, join_redis_py
 from .protocol.commands import REDIS_VERSION
-
-_Backend = TypeVar("_Backend", bound="RedisExtras")
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
 
 _CLASS_OPTIONS: Final = "CLIENT_CLASS CONNECTION_FACTORY REDIS_CLIENT_CLASS SERIALIZER COMPRESSOR".split()
 """The stock classes choose only a transport or an encoding. A project's own class may do anything."""
@@ -118,13 +114,13 @@ def _raw_client(cache: BackendCache, **options: Any) -> _RawClient:
     return _RawClient(cache._state.outage, url=cache._state.url, **cache._state.client_options, **options)
 
 
-def tolerant(
-    method: Callable[Concatenate[_Backend, _Arguments], _Result],
-) -> Callable[Concatenate[_Backend, _Arguments], _Result]:
+def tolerant[Backend: "RedisExtras", **Arguments, Result](
+    method: Callable[Concatenate[Backend, Arguments], Result],
+) -> Callable[Concatenate[Backend, Arguments], Result]:
     """With IGNORE_EXCEPTIONS, the method returns None during an outage."""
 
     @functools.wraps(method)
-    def call(self: _Backend, /, *args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
+    def call(self: Backend, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         try:
             return method(self, *args, **kwargs)
         except (*UNREACHED, OutcomeUnknown) as error:
@@ -132,7 +128,7 @@ def tolerant(
                 join_redis_py(error)
                 raise
             self._cache._state.warn("the cache cannot be reached, and IGNORE_EXCEPTIONS is set", error)
-            return cast(_Result, None)
+            return cast(Result, None)
 
     return call
 

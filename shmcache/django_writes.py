@@ -74,7 +74,7 @@ class _Driver(ThreadDriver):
         """None once the write has left the loop."""
 
     @coroutine
-    def _leave_loop(self) -> Generator[None, None, None]:
+    def _leave_loop(self) -> Generator[None]:
         if self._native is not None:
             self._native = None
             yield

@@ -55,7 +55,7 @@ def test_rust_is_formatted(monkeypatch):
     monkeypatch.setenv("PATH", str(cargo_bin), prepend=os.pathsep)
     # Not rustup's proxy, which takes longer to start than rustfmt takes for a file.
     monkeypatch.setenv("PATH", run("rustc", "--print", "sysroot").stdout.strip() + "/bin", prepend=os.pathsep)
-    rustfmt = [program_or_skip("rustfmt"), "--edition", "2021", "--config-path", "shmcache/engine"]
+    rustfmt = [program_or_skip("rustfmt"), "--edition", "2024", "--config-path", "shmcache/engine"]
     texts = {name: (ROOT / name).read_text() for name in checked(".rs")}
     assert not [name for name, text in texts.items() if run(*rustfmt, input=text).stdout != text]
 

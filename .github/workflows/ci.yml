@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 90
     # The tests install Debian's packages, and make network namespaces and mounts as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size=12g
     steps:
       - uses: actions/checkout@v5
@@ -35,7 +35,8 @@ jobs:
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          apt-get update && apt-get install -y python3-dev python3-venv
+          micromamba create -y -q -p /opt/python -c conda-forge "python=$(cat .python-version)" pip
+          echo /opt/python/bin >> "$GITHUB_PATH"
       - run: .ci/run
       # packaging/release runs this tier too, but without root it skips Kubernetes.
       - if: github.workflow == 'release'

@@ -58,8 +58,8 @@ jobs:
         with:
           python-version: |
             3.15
-            3.11
-      - run: packaging/release python3.11 python3.15
+            3.14
+      - run: packaging/release python3.14 python3.15
         # A job's own timeout would cancel it, which continue-on-error does not cover.
         timeout-minutes: 45
       - name: Keep only one sdist
@@ -93,6 +93,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
       - run: |
           python3 -m venv .venv
           .venv/bin/pip install --constraint tests/requirements.txt mkdocs pygments

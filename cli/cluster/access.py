@@ -132,7 +132,7 @@ class Access:
             answer = control.call(
                 endpoint, name, arguments, self.timeout_s, prepare=prepare, is_sealed=is_sealed
             )
-        except (CacheTimeout, zmq.ZMQError):
+        except CacheTimeout, zmq.ZMQError:
             causes = "it is paused or overloaded" + (", or refuses the CURVE keys" if node.key else "")
             raise CacheTimeout(f"{endpoint} accepts connections but does not answer: {causes}") from None
         return dict(answer)

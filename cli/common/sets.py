@@ -48,7 +48,7 @@ def naming_set(name: str, node: str = "") -> Iterator[None]:
     """Put the set's name into errors, and keep their exit code."""
     try:
         yield
-    except (SetUnreachable, SetFailed):
+    except SetUnreachable, SetFailed:
         raise
     except ShmcacheError as error:
         kind = SetUnreachable if exit_code_of(error) == NO_CONNECTION else SetFailed

@@ -46,7 +46,7 @@ class Cutover:
                 if self._follower.copies != copies:
                     raise Unsettled
                 return self._switch(comparison)
-            except (NotAuthorized, ImportFailed):
+            except NotAuthorized, ImportFailed:
                 raise
             except Disturbed as error:
                 self._follower.recover(error)

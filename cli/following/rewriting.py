@@ -87,7 +87,7 @@ def rewritten(database: int, command: Command) -> Iterator[Command | ForAllSets]
             case _:
                 for each in supported_form(command):
                     yield _stored(database, each)
-    except (ValueError, IndexError, CommandError):
+    except ValueError, IndexError, CommandError:
         name = command[0][:40].decode("latin-1")
         # The commands of modules take their key first.
         has_key = len(command) > 1 and name not in (*KEYLESS, *RUN_SCRIPTS, "SWAPDB", "FUNCTION")

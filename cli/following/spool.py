@@ -7,11 +7,9 @@ import os
 import tempfile
 import threading
 from collections import deque
-from typing import IO, Generic, NamedTuple, TypeVar
+from typing import IO, NamedTuple
 
 from shmcache.limits import FOLLOW_READ_BYTES, FOLLOW_SPOOL_FILE_BYTES
-
-_Event = TypeVar("_Event")
 
 
 class _Stored(NamedTuple):
@@ -20,12 +18,12 @@ class _Stored(NamedTuple):
     size: int
 
 
-class Spool(Generic[_Event]):
+class Spool[E]:
     def __init__(self, memory_bytes_max: int, arrived: threading.Event) -> None:
         """`arrived` is set whenever something is put."""
         self._memory_bytes_max, self._arrived = memory_bytes_max, arrived
         self._lock = threading.Lock()
-        self._items: deque[bytes | _Stored | _Event] = deque()
+        self._items: deque[bytes | _Stored | E] = deque()
         self._tail = bytearray()
         """The newest bytes, which small pieces join."""
         self._memory_bytes = 0
@@ -41,7 +39,7 @@ class Spool(Generic[_Event]):
                 self._seal()
         self._arrived.set()
 
-    def put_event(self, event: _Event) -> None:
+    def put_event(self, event: E) -> None:
         """Raises OSError."""
         with self._lock:
             self._seal()
@@ -63,7 +61,7 @@ class Spool(Generic[_Event]):
             self._items.append(data)
             self._memory_bytes += len(data)
 
-    def take(self) -> bytes | _Event | None:
+    def take(self) -> bytes | E | None:
         """None if it is empty. Raises OSError."""
         with self._lock:
             if not self._items:

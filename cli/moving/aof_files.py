@@ -62,7 +62,7 @@ def read_manifest(path: Path) -> list[Path]:
             name, sequence, kind = fields["file"], int(fields["seq"]), fields["type"]
             if kind not in ("b", "h", "i") or "/" in name:
                 raise ValueError
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise ConfigError(f"{path}, line {number}: expected `file NAME seq N type b|h|i`") from None
         # History files (h) are already contained in the base.
         if kind != "h":

@@ -111,7 +111,7 @@ class Replay:
         try:
             for each in supported_form(command):
                 self._apply(each[0].decode("latin-1"), each)
-        except (ValueError, IndexError, CommandError, CommandFailed):
+        except ValueError, IndexError, CommandError, CommandFailed:
             self.skipped[f"{command[0][:40].decode('latin-1')} command that cannot be replayed"] += 1
 
     def _apply(self, name: str, command: Command) -> None:

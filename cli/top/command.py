@@ -49,7 +49,7 @@ def top(
     # Once only: its note must not appear on the live screen.
     is_sharded = find_sets(target, timeout, this_node=this_node) is not None
 
-    def connect(stop: Event, **first: float) -> Generator[dict[str, Any], None, None]:
+    def connect(stop: Event, **first: float) -> Generator[dict[str, Any]]:
         sets = find_sets(target, timeout) if is_sharded else None
         source: Source = LocalSource(target.instance) if target.instance else RemoteSource(target, timeout)
         with closing(source), sets or nullcontext():

@@ -21,7 +21,7 @@ _CLOSE_S: Final = 1.5
 _CTRL_L: Final = "\x0c"
 
 
-def watch(connect: Callable[[Event], Generator[Row, None, None]], screen: Screen) -> None:
+def watch(connect: Callable[[Event], Generator[Row]], screen: Screen) -> None:
     """Until `q` or a signal. Raises ShmcacheError if there is no first view; later it waits for the instance to come back."""
     stop = Event()
     latest: deque[Row | Exception] = deque(maxlen=1)

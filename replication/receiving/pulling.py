@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from math import exp
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from shmcache._engine import EngineError, slice_checksum
 from shmcache.errors import ProtocolError, ResponseError
@@ -33,10 +33,8 @@ from .applying import Applier, Steps
 from .patience import Questions
 from .window import Window
 
-S = TypeVar("S", bound=Slice)
 
-
-class Prepared(NamedTuple, Generic[S]):
+class Prepared[S: Slice](NamedTuple):
     reply: S
     """Without its records."""
     steps: Steps
@@ -68,7 +66,7 @@ class Pace:
         return max(SLICE_BYTES, int(self._recent_bytes) // requests)
 
 
-class Puller(Generic[S]):
+class Puller[S: Slice]:
     """The slices of all shards of one source. They have connections of their own."""
 
     def __init__(

@@ -3,7 +3,7 @@
 import zlib
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Annotated, Any, Final, Literal, NamedTuple, Self, TypeVar
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
@@ -13,7 +13,6 @@ from shmcache.protocol.shm.names import check_address
 
 from .seen import Seen
 
-T = TypeVar("T")
 _MAGIC: Final = b"shmcache ancestry 1"
 
 
@@ -167,7 +166,7 @@ def pack(record: Ancestry | Stored) -> bytes:
     return _with_checksum(adapter(type(record)).dump_json(record, exclude_defaults=True))
 
 
-def unpack(kind: type[T], data: bytes) -> T | None:
+def unpack[T](kind: type[T], data: bytes) -> T | None:
     """None if the data are missing, corrupt or of another version."""
     body = data.partition(b"\n")[2][:-1]
     try:

@@ -6,7 +6,7 @@ keeps its number, so each number has several spans instead of one end. Times are
 
 from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import Annotated, Final, Literal, NamedTuple, Self, TypeVar
+from typing import Annotated, Final, Literal, NamedTuple, Self
 
 from pydantic import Field
 
@@ -43,10 +43,9 @@ class Restore(NamedTuple):
 
 _EVENTS_MAX: Final = 64
 Bases = Annotated[tuple[Base, ...], Field(max_length=_EVENTS_MAX)]
-Event = TypeVar("Event", bound=tuple[object, ...])
 
 
-def _newest(*events: Event) -> tuple[Event, ...]:
+def _newest[Event: tuple[object, ...]](*events: Event) -> tuple[Event, ...]:
     return tuple(sorted({*events})[-_EVENTS_MAX:])
 
 

@@ -17,7 +17,7 @@ Execute = Callable[[Sequence[Command]], list[Any]]
 """Runs commands on one instance and returns their raw replies, with errors in their places."""
 Collection = tuple[bytes, str]
 """Key and type."""
-_Reads = Generator[Command, Any, None]
+_Reads = Generator[Command, Any]
 """Yields the commands that read one collection, and receives each reply."""
 
 _COMPARED_FIELDS: Final = {

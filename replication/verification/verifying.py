@@ -9,7 +9,7 @@ arrives, what is really different stays. Slots that are written all the time are
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 
@@ -28,7 +28,6 @@ _BATCH_ENTRIES: Final = 200_000
 _BUSY_TRIES: Final = 50
 _BUSY_PAUSE_S: Final = 0.02
 _SUBKEY_PREFIX: Final = b"\xffP\x00\xff"
-_Result = TypeVar("_Result")
 
 Ask = Callable[[str, dict[str, Any]], Any]
 """(Call, arguments) -> result, as `verify_calls.answer` gives it."""
@@ -133,7 +132,7 @@ def _differing_collections(side: Side, here: contents.Execute, there: contents.E
     yield from confirmed(suspects)
 
 
-def _patiently(call: Callable[..., _Result], *arguments: Any) -> _Result:
+def _patiently[Result](call: Callable[..., Result], *arguments: Any) -> Result:
     """Its result; asked again while a writer keeps a bucket, which it may have lost its core in the middle of changing. Raises what it raises."""
     for _ in range(_BUSY_TRIES):
         try:

@@ -148,7 +148,7 @@ class Rules:
     """Whether a stale value is refreshed in the background. None: where `loading/scopes.py` finds that safe."""
     has_jitter: bool = True
 
-    def _restore(self, state: list[Any]) -> None:
+    def __setstate__(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
         Rules.__init__(self, *state)
 
@@ -201,5 +201,3 @@ class Rules:
 
 
 _values_of = attrgetter(*(field.name for field in fields(Rules)))
-# In Python 3.11.2, `dataclass` replaces a `__setstate__` in the class body.
-Rules.__setstate__ = Rules._restore  # type: ignore[attr-defined]

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice, repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .._engine import is_interrupt
 from ..errors import ShmcacheError, Unavailable
@@ -22,13 +22,12 @@ from ..protocol.clock import real_seconds
 from ..protocol.connections.plain_sockets import is_monkey_patched
 
 Command = tuple[Any, ...]
-_Result = TypeVar("_Result")
 _THREAD_END_S: Final = 1.0
 """The longest wait for a thread that was told to end."""
 _WITHDRAWAL_DELAYS_S: Final = (0, 0.1, 1.0)
 
 
-def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+def run[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
     """The result of a coroutine that never suspends, such as one that uses a `ThreadDriver`."""
     try:
         coroutine.send(None)
@@ -105,7 +104,7 @@ class Renewals:
     """One thread sends them all, for asyncio too: a busy event loop loses no lock.
 
     Starting or waking the thread costs more than a lock does. It therefore stays for RENEWAL_IDLE_S after the last renewal,
-    and never sleeps longer than that. A fork ends an idle thread, because `os.fork` warns about threads since Python 3.12.
+    and never sleeps longer than that. A fork ends an idle thread, because `os.fork` warns about threads.
     """
 
     def __init__(self, send: Callable[[Sequence[Command]], Sequence[Any]]) -> None:

@@ -1,7 +1,7 @@
 """What `memoize` learns about a function's parameters when it decorates the function."""
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -30,14 +30,9 @@ def _signature(function: Any) -> inspect.Signature:
         raise DataError(f"memoize needs a function, not {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise DataError(f"{function.__qualname__} is a generator, which cannot be stored: return a list")
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # An annotation may name a class that is defined later.
-        options["annotation_format"] = Format.STRING
     try:
-        signature = inspect.signature(function, **options)
+        # An annotation may name a class that is defined later.
+        signature = inspect.signature(function, annotation_format=Format.STRING)
     except ValueError:
         signature = inspect.signature(lambda *args, **kwargs: None)
     return inspect.Signature([one.replace(annotation=one.empty) for one in signature.parameters.values()])

@@ -98,7 +98,7 @@ NOT_READ = object()
 class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     """Where the client is connected, and its commands as steps."""
 
-    # Copying a client creates its `__dict__`, and CPython 3.11 does not specialize loads from that.
+    # Copying a client creates its `__dict__`, from which loads can be slower.
     __slots__ = ("__dict__", "_call", "_reader_hget", "_reader_mget", "_reader_sismember", "_reader_zscore", "_values")
 
     _values: Any
@@ -301,7 +301,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     def _finished(self, args: tuple[Any, ...], result: Any) -> Any:
         return finish(args, without_prefixes(args, result) if self._database else result, self.decode_responses)
 
-    def _open_steps(self, timeout: float | None = None) -> Generator[Step, Any, None]:
+    def _open_steps(self, timeout: float | None = None) -> Generator[Step, Any]:
         yield from self._route.prepare(self._deadline(timeout))
         self._use_reader()
 

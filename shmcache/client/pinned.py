@@ -4,7 +4,7 @@ A pinned client is a view with its own route and native dispatcher. It shares th
 application's client, and passes WRONGSET on.
 """
 
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from .._engine import Detour, Dispatcher, key_slot
 from ..errors import ResponseError
@@ -27,17 +27,14 @@ class Pinnable(Protocol):
     def _use_reader(self) -> None: ...
 
 
-_Client = TypeVar("_Client", bound=Pinnable)
-
-
-class PinnedClients(Sets, Generic[_Client]):
-    def __init__(self, client: _Client, home_route: AnyRoute, layout: Layout, network: Network) -> None:
+class PinnedClients[Client: Pinnable](Sets):
+    def __init__(self, client: Client, home_route: AnyRoute, layout: Layout, network: Network) -> None:
         super().__init__(home_route, layout, network)
         self._template = client._pinned_to(home_route)
         """A copy, so that no reference cycle keeps the application's client alive."""
-        self._clients: dict[str, _Client] = {}
+        self._clients: dict[str, Client] = {}
 
-    def client(self, name: str) -> _Client:
+    def client(self, name: str) -> Client:
         """Raises ConfigError if the set's CURVE keys are missing."""
         route, client = self.route(name), self._clients.get(name)
         if client is None:
@@ -46,7 +43,7 @@ class PinnedClients(Sets, Generic[_Client]):
             client._use_reader()
         return client
 
-    def sole_client(self, args: Args) -> _Client | None:
+    def sole_client(self, args: Args) -> Client | None:
         """The pinned client that executes a plain command unchanged; None if there is none."""
         if concerns_all_sets(args):
             return None
@@ -60,7 +57,7 @@ class PinnedClients(Sets, Generic[_Client]):
         """As `Dispatcher.call`. A Detour that has sent something also names the pinned client."""
         if self._home_route.layout is not self.layout or args[0] in CURSOR_AT:
             raise Detour
-        client: _Client | None
+        client: Client | None
         if args[0] in SINGLE_KEY and len(args) > 1 and type(args[1]) in (str, bytes):
             client = self.client(self.layout.owners.by_slot[key_slot(args[1])])
         elif (client := self.sole_client(plain(args))) is None:

@@ -320,7 +320,7 @@ class Etcd:
         response.release_conn()
         try:
             reply = dict(json.loads(body))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             text = body[:200].decode(errors="replace").strip()
             code = _NO_GATEWAY if response.status == 404 and request is not None else 0
             raise _Refused(code, f"HTTP {response.status}, not etcd's JSON: {text!r}") from None
@@ -398,7 +398,7 @@ def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
             context = ssl.create_default_context(cafile=ca or None)
     except OSError as error:
         raise ConfigError(f"etcd_ca: {settings.ca} is not a readable PEM certificate: {error}") from None
-    # Python 3.13 sets it, and then refuses certificates that etcd and earlier Pythons accept, such as
+    # Python sets it, and then refuses certificates that etcd accepts, such as
     # those without an authority key identifier. The chain and the host name are verified all the same.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if settings.cert:

@@ -1,16 +1,13 @@
 """Options that stand for several others. An option that is given explicitly always wins."""
 
 import os
-from typing import TypeVar
 
 from ..errors import ConfigError
 from .cluster_options import ClusterConfig
 from .options import PORTS_PER_NODE, ChannelsConfig, Group, NetworkConfig, ReplicationConfig, SecurityConfig
 
-_G = TypeVar("_G", bound=Group)
 
-
-def _with_defaults(group: _G, **values: str) -> _G:
+def _with_defaults[G: Group](group: G, **values: str) -> G:
     return group.model_copy(update={name: one for name, one in values.items() if not getattr(group, name)})
 
 

@@ -20,7 +20,7 @@ def read_functions(instance: str) -> list[Row]:
     try:
         with opened(caches_name(instance), writable=True) as fd:
             found = _engine.function_rows(fd)
-    except (OSError, ShmcacheError):
+    except OSError, ShmcacheError:
         return []
     rows = []
     for name, (hits, waits, loads, load_us, tag), idle_ms in found:

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
@@ -37,7 +37,6 @@ from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
 from .snapshots import MANIFEST, Manifest, snapshot_numbers
 
-_T = TypeVar("_T")
 _PLAN: Final = "plan.json"
 _PART: Final = ".part"
 
@@ -78,7 +77,7 @@ def _read_plan(folder: Path) -> Plan | None:
         raise DamagedFile(str(folder / FETCHING / _PLAN), 0, f"not a plan: {error}") from None
 
 
-def _from_listing(archive: Archive, read: Callable[[dict[str, int]], _T]) -> _T:
+def _from_listing[T](archive: Archive, read: Callable[[dict[str, int]], T]) -> T:
     """The archive's writer may upload and remove objects meanwhile, so an error counts only if the listing still holds."""
     names = archive.list()
     for _ in range(ARCHIVE_RETRIES):

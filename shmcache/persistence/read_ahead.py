@@ -41,7 +41,7 @@ def joined(pieces: Iterator[Piece]) -> Iterator[Piece]:
         yield take()
 
 
-def read_ahead(source: Generator[Piece, None, None], bytes_max: int) -> Generator[Piece, None, None]:
+def read_ahead(source: Generator[Piece], bytes_max: int) -> Generator[Piece]:
     """The same pieces from a thread, which pauses while `bytes_max` are waiting or in use."""
     ready: deque[Piece | BaseException | None] = deque()
     changed = threading.Condition()

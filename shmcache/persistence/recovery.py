@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .. import _engine
 from ..errors import DamagedFile, ShmcacheError, WrongKey
@@ -47,7 +47,6 @@ from .snapshots import (
     snapshot_numbers,
 )
 
-_T = TypeVar("_T")
 _STAMP_AT: Final = 16
 """The offset of the stamp in a log record (shmcache/engine/shm/src/log/record.rs)."""
 
@@ -73,7 +72,7 @@ def sync_names(files: Files, folder: Path) -> None:
         files.sync_folder(path)
 
 
-def read_consistently(folder: Path, read: Callable[[], _T]) -> _T:
+def read_consistently[T](folder: Path, read: Callable[[], T]) -> T:
     """For readers other than the keeper: a result or error counts only if no snapshot changed and no segment went meanwhile.
 
     Otherwise `read` is repeated, so it should be short. The AOF may grow during it.
@@ -328,7 +327,7 @@ class _Sources:
         segments = [self._restore.path(segment_path(self._restore.folder, number)) for number in self._restore.segments]
         return [path for path, _ in self._snapshot_files()] + segments
 
-    def pieces(self) -> Generator[Piece, None, None]:
+    def pieces(self) -> Generator[Piece]:
         restore, snapshot = self._restore, self._restore.snapshot
         for path, part in self._snapshot_files():
             assert snapshot is not None

@@ -95,7 +95,7 @@ def _cluster_inode(snapshot: DirectorySnapshot) -> int:
         return 0
 
 
-def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tuple[int, int], None, None]:
+def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tuple[int, int]]:
     """Opens one shard at a time, so attaching needs the same few descriptors for any number of shards."""
     for shard, record in enumerate(snapshot.shards):
         with opened(record.data_name) as data, opened(record.hints_name, writable=True) as hints:

@@ -53,7 +53,7 @@ def read(client: Any, socket: str, args: tuple[Any, ...], options: dict[str, Any
         # Another thread may have taken the connection and changed its state.
         if reply is NotImplemented or idle[-1] is not connection:
             return NotImplemented
-    except (IndexError, AttributeError):
+    except IndexError, AttributeError:
         return NotImplemented
     # The name is in upper case already, and redis-py's own lookup takes as long as the read.
     if (callback := dict.get(client.response_callbacks, args[0])) is None:

@@ -123,10 +123,9 @@ def test_a_decorator_can_be_pickled(local):
     assert pickle.loads(pickle.dumps(local.memoize(60, key="k")))(lambda: 1)() == local.get("k") == 1
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations at once")
 def test_an_annotation_may_name_a_class_that_is_defined_later(local):
     @local.memoize
-    def size(node: Node) -> Node:  # noqa: F821
+    def size(node: Node) -> Node:
         return 1
 
     assert size(None) == 1

@@ -38,7 +38,7 @@ def test_times_are_checked_as_their_constructors_check_them():
     def outcome(make, *args, **kwargs):
         try:
             return repr(make(*args, **kwargs))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
     for day in itertools.product([0, 1900, 2000, 2023, 2024, 10_000], range(14), [0, *range(28, 33), 257]):

@@ -50,7 +50,7 @@ def write(instance, shard, stop):
             line = line or line_to(instance, shard)
             send(line, batch(number))
             results = receive(line)
-        except (_engine.LineGone, OSError, StopIteration):
+        except _engine.LineGone, OSError, StopIteration:
             unknown, line = unknown + UNITS, None
             stop.wait(0.01)
             continue

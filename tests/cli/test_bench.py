@@ -59,7 +59,7 @@ def test_percentiles_take_the_clock_off():
 @pytest.mark.slow
 def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     rows = bench_rows("cache --seconds 0.002 --processes 4 --mb 1")
-    rows = [row for row in rows if row["peer"] != "django-vcache"]  # It needs Python 3.12.
+    rows = [row for row in rows if row["peer"] != "django-vcache"]  # The tests do not install it.
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache", "shm://"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}

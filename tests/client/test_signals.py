@@ -84,7 +84,7 @@ for name, call in CALLS.items():
                         break
                     call()
                     if count % 1000 == 0:
-                        # Python 3.11 may overlook a pending signal until the GIL is released.
+                        # Python may overlook a pending signal until the GIL is released.
                         time.sleep(0)
             finally:
                 signal.setitimer(signal.ITIMER_REAL, 0)

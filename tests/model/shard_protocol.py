@@ -9,9 +9,8 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-T = TypeVar("T")
 Value = tuple[int, ...]
 Step = tuple[str, int]
 """An action, and the other shard that it concerns, if any."""
@@ -127,7 +126,7 @@ def mget(*shards: int) -> tuple[Step, ...]:
     return steps("look", *shards) + steps("intent", *shards) + steps("version", *shards) + local("together")
 
 
-def put(items: tuple[T, ...], at: int, item: T) -> tuple[T, ...]:
+def put[T](items: tuple[T, ...], at: int, item: T) -> tuple[T, ...]:
     return (*items[:at], item, *items[at + 1 :])
 
 

@@ -1,4 +1,4 @@
-"""No promise of `Cache` depends on a thread: by default, this uWSGI runs none between requests."""
+"""`Cache` under uWSGI, which forks without Python's handlers."""
 
 import contextlib
 import os
@@ -14,7 +14,6 @@ import pytest
 import shmcache
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
-from tests.support.programs import program_or_skip
 
 pytestmark = pytest.mark.slow
 
@@ -23,8 +22,8 @@ pytestmark = pytest.mark.slow
 def uwsgi(url, timeout_s):
     """Yields a function that evaluates an expression in a request."""
     address = f"127.0.0.1:{free_port()}"
-    command = [program_or_skip("uwsgi_python3"), "--master", "--die-on-term", "--http-socket", address]
-    command += ["--home", sys.prefix, "--wsgi-file", Path(__file__).with_name("uwsgi_app.py")]
+    command = [Path(sys.prefix, "bin/pyuwsgi"), "--master", "--die-on-term", "--http-socket", address]
+    command += ["--wsgi-file", Path(__file__).with_name("uwsgi_app.py")]
 
     def request(expression):
         with contextlib.suppress(OSError):
@@ -36,7 +35,7 @@ def uwsgi(url, timeout_s):
 
     with subprocess.Popen(command, env=os.environ | {"URL": url, "TIMEOUT_S": str(timeout_s)}) as process:
         try:
-            assert wait_until(lambda: request("uwsgi.has_threads, hooked, threads_at_fork")) == "(0, [], 1)"
+            assert wait_until(lambda: request("hooked, threads_at_fork")) == "([], 1)"
             yield request
         finally:
             process.terminate()

@@ -1,14 +1,16 @@
-# Make stand-ins for the Containerfile's two bases from Debian's packages, so that no image registry is needed: base_images.sh FOLDER
+# Make stand-ins for the Containerfile's two bases from Debian's packages, so that no image registry is needed: base_images.sh FOLDER PYTHON_PREFIX
 set -euo pipefail
 cd "$1"
-unshare --mount debootstrap --variant=minbase --include=python3-venv,python3-pip,ca-certificates bookworm debian
+unshare --mount debootstrap --variant=minbase --include=ca-certificates bookworm debian
+# Debian 12's own Python is too old. As in the official image, this one is in /usr/local.
+cp -aT "$2" debian/usr/local
 # Trust what this host trusts: its package mirrors may have certificates of their own.
 certificates=/etc/ssl/certs/ca-certificates.crt
 cp $certificates debian$certificates
 # Slim images lack these, too.
 rm -rf debian/var/{cache/apt,lib/apt/lists}/* debian/usr/share/{doc,locale,man/*}/*
 tar -C debian --exclude=__pycache__ -c . |
-    podman import --change "ENV PATH=/usr/sbin:/usr/bin" --change "ENV PIP_CERT=$certificates" - python-base
+    podman import --change "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin" --change "ENV PIP_CERT=$certificates" - python-base
 rm -rf debian
 
 # The host's toolchain is mounted at /opt/rust. An optimised build would take minutes more.

@@ -6,7 +6,7 @@ cd "$1"
 mkdir debian
 exec unshare --mount bash -euo pipefail <<'END'
 mount -t tmpfs -o mode=755 tmpfs debian
-debootstrap --variant=minbase --include=systemd-sysv,dbus,libpam-systemd,python3-venv bookworm debian </dev/null
+debootstrap --variant=minbase --include=systemd-sysv,dbus,libpam-systemd bookworm debian </dev/null
 
 # This kernel has NVMe and ext4 built in, so it needs neither modules nor an initrd.
 kernel=$(chroot debian apt-cache depends linux-image-cloud-amd64 | awk '/Depends:/ {print $2}')

@@ -135,8 +135,9 @@ def gather_files(files: Path, wheel: Path) -> None:
     shutil.copytree(ROOT / "packaging", files / "root/clone/packaging")
     (files / "root/clone/dist").mkdir()
     shutil.copy(wheel, files / "root/clone/dist")
-    download = "pip download --python-version 3.11 --only-binary :all: --dest root/wheelhouse"
-    run(sys.executable, "-m", *download.split(), wheel, cwd=files)
+    # Debian 12's own Python is too old.
+    shutil.copytree(sys.base_prefix, files / "usr/local", symlinks=True, dirs_exist_ok=True)
+    run(sys.executable, "-m", "pip", "wheel", "--wheel-dir", "root/wheelhouse", wheel, cwd=files)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -49,7 +50,7 @@ def podman() -> Iterator[Shell]:
             return done.stdout.strip()
 
         try:
-            run(f"bash tests/packaging/base_images.sh {folder}")
+            run(f"bash tests/packaging/base_images.sh {folder} {sys.base_prefix}/")
             bases = "--build-arg RUST_IMAGE=localhost/rust-base --build-arg PYTHON_IMAGE=localhost/python-base"
             run(BUILD.replace("build", f'build --network=host --pull=never -v "$(rustc --print sysroot):/opt/rust:ro" {bases}', 1))
             yield run

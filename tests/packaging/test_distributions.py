@@ -78,7 +78,7 @@ def test_wheel_works_without_rust(kind: str, request: pytest.FixtureRequest, tmp
     """In an empty environment with no compiler on the path: the README's example runs, and a cluster keeps its data."""
     if kind == "portable":
         wheel = request.getfixturevalue("wheel")
-        assert "-cp311-abi3-manylinux_2_28_" in wheel.name
+        assert "-cp314-abi3-manylinux_2_28_" in wheel.name
     else:
         # Cargo still has the build of scripts/setup.
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}{os.pathsep}{Path.home()}/.cargo/bin"

@@ -18,10 +18,7 @@ from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, Environment, run, run_
 pytestmark = pytest.mark.release
 
 SUITE_S_MAX = 3600
-BETWEEN_OTHERS = pytest.mark.long("endurance: it repeats what the versions before and after it run")
-LATER_PYTHONS = "3.12", pytest.param("3.13", marks=BETWEEN_OTHERS), "3.14", "3.15"
-LATER_REDIS_PY = "redis==8.2.1"
-"""The lock file has redis-py 7."""
+LATER_PYTHONS = ("3.15",)
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # What the chosen tests do not use, and what would hold redis-py back.
 LEFT_OUT = {"celery", "maturin", "moto", "mypy", "redis", "rq", "ruff", "selenium", "uv", "ziglang"}
@@ -56,9 +53,9 @@ def environment(folder, python):
 
 
 def lowest_environment(folder, wheel, *tools):
-    """Each dependency has exactly the version of its lower bound, from a wheel."""
+    """Each dependency has exactly the version of its lower bound, from a wheel if there is one."""
     found = environment(folder, sys.executable)
-    lowest = "--resolution", "lowest-direct", "--only-binary", ":all:"
+    lowest = "--resolution", "lowest-direct", "--only-binary", ":all:", "--no-binary", "posix-ipc"
     found.pip("install", *lowest, "-r", ROOT / "pyproject.toml", "--extra", "redis")
     (folder / "pins.txt").write_text(found.pip("freeze"))
     found.pip("install", "--constraint", "pins.txt", wheel, *tools)
@@ -97,8 +94,7 @@ def test_smoke_with_the_lowest_versions(wheel, tmp_path):
 @pytest.mark.parametrize("version", LATER_PYTHONS)
 def test_smoke_on_a_later_python(wheel, tmp_path, version):
     found = environment(tmp_path, find_python(version))
-    found.pip("install", "--constraint", LOCK, wheel)
-    found.pip("install", LATER_REDIS_PY)
+    found.pip("install", "--constraint", LOCK, f"{wheel}[redis]")
     run_readme_example(tmp_path)
     found.run("-m", "tests.packaging.in_process")
     found.run("-W", "error", "-m", "tests.packaging.smoke")
@@ -107,8 +103,7 @@ def test_smoke_on_a_later_python(wheel, tmp_path, version):
 @pytest.mark.long("endurance: it repeats whole suites with other dependencies")
 @pytest.mark.timeout(2 * SUITE_S_MAX)
 def test_suites_with_the_lowest_versions(wheel, tmp_path):
-    # Later releases of pyarrow need numpy 2.
-    found = lowest_environment(tmp_path, wheel, *TEST_TOOLS, "moto[server]", "pyarrow==15.*")
+    found = lowest_environment(tmp_path, wheel, *TEST_TOOLS, "moto[server]")
     # An old typer uses what the newest click deprecates.
     options = "-q", "-W", "ignore::DeprecationWarning"
     print(found.run("-m", "pytest", *options, *USERS_OF_DEPENDENCIES, timeout=SUITE_S_MAX))

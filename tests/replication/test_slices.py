@@ -249,7 +249,7 @@ def test_the_connection_of_a_replica_that_reads_nothing_is_closed():
 def link_of(instance):
     try:
         return status(instance)["links"][0]
-    except (shmcache.ShmcacheError, IndexError):
+    except shmcache.ShmcacheError, IndexError:
         return {}
 
 

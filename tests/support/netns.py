@@ -20,7 +20,6 @@ from tests.support.programs import find_program, program_or_skip
 
 PREFIX = "shmc-"
 NAMES = Path("/run/netns")
-_CLONE_NEWNET = 0x40000000
 _SIOCETHTOOL = 0x8946
 _ETHTOOL_STXCSUM = 0x17
 _COMMAND_S_MAX = 20.0
@@ -59,18 +58,11 @@ def command_prefix(namespace: str) -> list[str]:
 def inside(namespace: str) -> Iterator[None]:
     """This thread is in the namespace: sockets, threads and processes it makes now stay there for good."""
     with open("/proc/thread-self/ns/net") as home, open(NAMES / namespace) as away:
-        _set_namespace(away.fileno())
+        os.setns(away, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _set_namespace(home.fileno())
-
-
-def _set_namespace(descriptor: int) -> None:
-    # os.setns exists from Python 3.12 on.
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.setns(descriptor, _CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "setns")
+            os.setns(home, os.CLONE_NEWNET)
 
 
 def disable_checksum_offload(interface: str) -> None:

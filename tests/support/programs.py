@@ -23,7 +23,6 @@ _PACKAGES = {
     "redis-benchmark": "redis-tools",
     "redis-cli": "redis-tools",
     "systemd-analyze": "systemd",
-    "uwsgi_python3": "uwsgi-plugin-python3",
 }
 
 

@@ -17,14 +17,14 @@ _STOPPED_OR_DEAD = "TtZX"
 def _is_running(thread):
     try:
         return (thread / "stat").read_text().rpartition(")")[2].split()[0] not in _STOPPED_OR_DEAD
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
 def _has_stopped(pid):
     try:
         return not any(map(_is_running, Path(f"/proc/{pid}/task").iterdir()))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

@@ -1,14 +1,11 @@
 """Sizes that depend on the run: small by default, large with `--long`."""
 
 import os
-from typing import TypeVar
-
-T = TypeVar("T")
 
 LONG_VARIABLE = "TESTS_LONG"
 """`--long` sets it, so that module-level constants and the programs that tests start can use `scaled`."""
 
 
-def scaled(usual: T, long: T) -> T:
+def scaled[T](usual: T, long: T) -> T:
     """The number of rounds, the size or the list of cases for this run."""
     return long if os.environ.get(LONG_VARIABLE) else usual

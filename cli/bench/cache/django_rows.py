@@ -16,7 +16,7 @@ _VCACHE: Final = {
     "KEY_PREFIX": "v",
     "OPTIONS": {"CLIENT_SIDE_CACHE": {"ENABLED": True}, "SERIALIZER": "pickle"},
 }
-"""django-vcache needs Python 3.12. It shares django-redis' server, and only pickle can store the order."""
+"""django-vcache shares django-redis' server, and only pickle can store the order."""
 _CALLS: Final[dict[str, Callable[[Any], object]]] = {
     "set": lambda backend: backend.set("text", TEXT),
     "incr": lambda backend: backend.incr("views:7"),

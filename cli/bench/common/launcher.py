@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from typing import ClassVar, Final, Self, TypeVar
+from typing import ClassVar, Final, Self
 
 import psutil
 
@@ -19,7 +19,6 @@ HOST: Final = "127.0.0.1"
 WAIT_S_MAX: Final = 120.0
 OPERATION_S_MAX: Final = 3600.0
 """For an operation on all data of a large server."""
-_Found = TypeVar("_Found")
 
 
 class PeerMissing(Exception):
@@ -43,9 +42,9 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def wait_for(
-    what: str, find: Callable[[], _Found | None], pause_s: float = 0.02, timeout_s: float = WAIT_S_MAX
-) -> _Found:
+def wait_for[Found](
+    what: str, find: Callable[[], Found | None], pause_s: float = 0.02, timeout_s: float = WAIT_S_MAX
+) -> Found:
     """The first true result of `find`. Raises Unavailable."""
     until = time.monotonic() + timeout_s
     while not (found := find()):

@@ -91,7 +91,7 @@ def _send(to: socket.socket, packet: bytes) -> None:
     while True:
         try:
             sent = to.send(packet)
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             if not select.select([], [to], [], REPLY_S_MAX)[1]:
                 raise RunFailed("timeout sending a request") from None
             continue
@@ -146,7 +146,7 @@ def drive(
                 connection = by_fd[fd]
                 try:
                     data = connection.socket.recv(RECEIVE_BYTES_MAX)
-                except (BlockingIOError, ssl.SSLWantReadError):
+                except BlockingIOError, ssl.SSLWantReadError:
                     continue
                 if not data or _MINUS in data:  # far faster than a search for two bytes
                     if not data or b"\n-" in data or (data[0] == _MINUS and not connection.in_line):

@@ -54,7 +54,7 @@ def follow_role(instance: str, pods: Sequence[str], account: Path) -> NoReturn:
 def _has_lease(instance: str) -> bool:
     try:
         return bool(call_agent(instance, "state", KUBERNETES_CALL_S)["lease_left_ms"])
-    except (ShmcacheError, OSError):
+    except ShmcacheError, OSError:
         return False
 
 
@@ -63,7 +63,7 @@ def _api_server(account: Path) -> urllib3.HTTPSConnectionPool:
     if not host or not port.isdecimal():
         raise ConfigError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT must name the API server")
     context = ssl.create_default_context(cadata=(account / "ca.crt").read_text())
-    # Python 3.13 sets it, and then refuses the authorities of older clusters. The chain is still verified.
+    # Python sets it, and then refuses the authorities of older clusters. The chain is still verified.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return urllib3.HTTPSConnectionPool(
         host, int(port), ssl_context=context, retries=False, timeout=KUBERNETES_CALL_S

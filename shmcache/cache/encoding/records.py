@@ -64,7 +64,7 @@ def records_parts(array: Any) -> list[Any]:
     is_fortran = array.flags.fnc
     try:
         fields = msgpack.packb([_description(array.dtype), is_fortran, array.shape])
-    except (packing.Unpackable, UnicodeEncodeError):
+    except packing.Unpackable, UnicodeEncodeError:
         raise packing.Unpackable(array) from None
     head = _HEAD.pack(MAGIC, len(fields)) + fields
     flat = array.ravel("F" if is_fortran else "C").view("u1")

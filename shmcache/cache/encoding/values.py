@@ -113,7 +113,7 @@ def _decoded(kind: int, data: bytes, at: int) -> Any:
 
 
 def _refusal(value: object, error: Exception) -> DataError:
-    """For an error of `pickle.dumps`. Before Python 3.14 a local class raises AttributeError."""
+    """For an error of `pickle.dumps`."""
     text = f"cannot store a {type(value).__qualname__}: {error}"
     if isinstance(error, pickle.UnpicklingError):
         return pickles.Unreadable(f"{text}. Pickle cannot load it again")

@@ -30,7 +30,7 @@ def _classes_in(annotation: Any, namespace: Namespace) -> Iterator[type]:
 
 
 def _annotated(owner: Any, namespace: Namespace) -> Iterator[type]:
-    # Since Python 3.14 this evaluates the annotations, and a name may exist only for type checkers.
+    # This evaluates the annotations, and a name may exist only for type checkers.
     with contextlib.suppress(NameError, AttributeError, TypeError):
         for name, annotation in list(owner.__annotations__.items()):
             yield from _classes_in(annotation, namespace) if name != "return" else ()

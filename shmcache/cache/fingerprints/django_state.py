@@ -29,7 +29,7 @@ def read_settings(words: Iterable[str]) -> tuple[dict[str, object], list[tuple[V
     """The settings whose names are among these words, and the places at which a change of them shows."""
     try:
         settings = importlib.import_module(SETTINGS_MODULE).settings
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return {}, []
     importlib.import_module("django.core.signals").setting_changed.connect(_on_override)
     if os.environ.get("DJANGO_SETTINGS_MODULE"):

@@ -61,7 +61,7 @@ def _is_finished(name: str) -> bool:
 def _inode(path: str) -> int:
     try:
         return os.stat(path).st_ino
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -263,7 +263,7 @@ class Source:
     def code(self) -> CodeType | None:
         try:
             return compile(self.parse(), PARSED_AS, "exec", dont_inherit=True)
-        except (SyntaxError, ValueError, RecursionError):
+        except SyntaxError, ValueError, RecursionError:
             return None
 
     def parse(self) -> ast.Module:
@@ -271,7 +271,7 @@ class Source:
         warnings.filterwarnings("ignore", module=PARSED_AS)
         try:
             return ast.parse(self.text, PARSED_AS)
-        except (SyntaxError, ValueError, RecursionError):
+        except SyntaxError, ValueError, RecursionError:
             return ast.Module([], [])
 
     @cached_property

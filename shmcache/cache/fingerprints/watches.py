@@ -5,7 +5,7 @@ import sys
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._engine import are_bound
 from ...limits import FINGERPRINT_CACHE_ENTRIES
@@ -15,7 +15,6 @@ ABSENT: Final = object()
 Variables = Mapping[str, Any]
 """The globals of a module, or the attributes of an object."""
 
-_Result = TypeVar("_Result")
 _EXPIRED: Final[tuple[Variables, str, object]] = ({}, "", None)
 """A binding that is never current."""
 
@@ -110,14 +109,14 @@ def follow_cells() -> None:
             events.register("pre_execute", _before_cell)
 
 
-def cached_while_current(compute: Callable[..., tuple[_Result, Watch]]) -> Callable[..., _Result]:
+def cached_while_current[Result](compute: Callable[..., tuple[Result, Watch]]) -> Callable[..., Result]:
     """Like `lru_cache`, for a function that also returns the watch of its result."""
     slots = lru_cache(FINGERPRINT_CACHE_ENTRIES)(lambda *arguments: [compute(*arguments)])
     on_expiry(slots.cache_clear)
 
-    def cached(*arguments: Any) -> _Result:
+    def cached(*arguments: Any) -> Result:
         slot = slots(*arguments)
-        result: _Result
+        result: Result
         result, watch = slot[0]
         if watch.bindings and not watch.is_current():
             result, _ = slot[0] = compute(*arguments)

@@ -7,7 +7,6 @@ import time
 import weakref
 from collections import defaultdict, deque
 from collections.abc import Iterator
-from typing import TypeVar
 
 from ...client.blocking import Client
 from ...errors import ResponseError, ShmcacheError
@@ -26,10 +25,9 @@ from .rows import row_name, tag_of
 
 Counts = tuple[int, int, int, int, int]
 """A function's hits, waits, loads, microseconds of loading and tag."""
-_Item = TypeVar("_Item")
 
 
-def _drained(items: deque[_Item]) -> Iterator[_Item]:
+def _drained[Item](items: deque[Item]) -> Iterator[Item]:
     """Other threads may add and take items meanwhile."""
     with contextlib.suppress(IndexError):
         for _ in range(len(items)):

@@ -52,6 +52,6 @@ def _mark(client: ClientCore, write: Callable[[int, _engine.Reader | None], None
     try:
         with opened(caches_name(route.instance), writable=True) as fd:
             write(fd, attachment.reader if attachment else None)
-    except (OSError, ShmcacheError):
+    except OSError, ShmcacheError:
         return False
     return True

@@ -1,7 +1,7 @@
 """Which of a cache's commands wait for replicas (docs/internals/cluster.md). No I/O."""
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from ...client.core import ClientCore
 from ...client.requests.options import NO_OPTIONS, RequestOptions
@@ -12,7 +12,6 @@ from ..arguments import Seconds, milliseconds
 from ..background import Command
 from .sets import set_clients
 
-_Client = TypeVar("_Client", bound=ClientCore)
 _DELETIONS: Final = frozenset({"DEL", "DELEX", "GETDEL", "FLUSHDB", "UNLEASE"})
 _ACK_SHARE: Final = 0.8
 """Of the cache's timeout. The rest is for NotReplicated to arrive."""
@@ -72,11 +71,11 @@ def depends_on_server(command: Command) -> bool:
     return is_critical(command) or _is_transient(command)
 
 
-def without_ack(client: _Client) -> _Client:
+def without_ack[Client: ClientCore](client: Client) -> Client:
     return client._without_ack() if client._options.ack or is_replicated(client) else client
 
 
-def client_for(client: _Client, commands: Sequence[Command]) -> _Client:
+def client_for[Client: ClientCore](client: Client, commands: Sequence[Command]) -> Client:
     """The client with the `ack` that these commands need."""
     if not commands or not (client._options.ack or is_replicated(client)):
         return client

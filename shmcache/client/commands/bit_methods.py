@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Generic, Self, TypeVar
+from typing import Annotated, Any, Self
 
 from ...errors import DataError
 from ..requests.arguments import Key, Value
 from ..requests.replies import Data, Result
 from .base import Methods, Timeout
-
-_Executed = TypeVar("_Executed")
 
 
 class BitMethods(Methods):
@@ -99,7 +97,7 @@ class BitMethods(Methods):
         return self._run(("PFMERGE", dest, *sources), timeout)
 
 
-class BitFieldOperation(Generic[_Executed]):
+class BitFieldOperation[Executed]:
     """The operations of one BITFIELD command, from `Client.bitfield`. Calls can be chained."""
 
     def __init__(self, client: BitMethods, key: Key, default_overflow: str | None = None) -> None:
@@ -140,7 +138,7 @@ class BitFieldOperation(Generic[_Executed]):
         self.operations.append(("SET", fmt, offset, value))
         return self
 
-    def execute(self) -> _Executed:
+    def execute(self) -> Executed:
         """Send the command and return one integer for each `get`, `set` and `incrby`.
 
         The result of `set` is the old value. An increment that FAIL prevented gives None.

@@ -128,7 +128,7 @@ def _connect_steps(session: Session, deadline: Deadline) -> Steps:
         yield from session.hub.prepare(deadline)
 
 
-def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any, None]:
+def _answer_steps(hub: HubRoute, request: Request, deadline: Deadline) -> Generator[Step, Any]:
     """Fill in the request's outcome."""
     yield from hub.prepare(deadline)
     yield from exchange(hub, [request], deadline)

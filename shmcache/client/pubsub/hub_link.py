@@ -200,7 +200,7 @@ class HubLink:
                 # Another read of a plain socket would cost the waiting caller a system call.
                 if size >= _DRAIN_BYTES_MAX or (type(socket) is StreamSub and not socket.has_more):
                     break
-        except (self._would_block, BlockingIOError):
+        except self._would_block, BlockingIOError:
             pass
         if size:
             self._silent_checks = 0

@@ -42,7 +42,7 @@ def spread_steps(route: RouterRoute, args: Args, deadline: Deadline, options: Re
             wait_s = min(CLIENT_REPLICA_WAIT_S, (deadline.at - time.monotonic()) / 2)
             try:
                 return (yield from command_steps(replica, args, Deadline.after(wait_s), options))
-            except (CommandFailed, WrongSet, WrongType):
+            except CommandFailed, WrongSet, WrongType:
                 pass
             except ShmcacheError:
                 replica.rests_until = time.monotonic() + CLIENT_REPLICA_REST_S

@@ -5,24 +5,15 @@ On the wire data is bytes and a status (`OK`, `PONG`, a type's name) is str. Wha
 
 from collections.abc import Callable, Sequence, Set
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ... import _engine
 from ...protocol.info import parse_info
 
-_T = TypeVar("_T")
-
-# Python 3.11 has neither feature, and typing_extensions is slow to import.
-if TYPE_CHECKING:
-    import typing_extensions
-
-    Data = typing_extensions.TypeVar("Data", bound=bytes | str, default=bytes)
-    """What a client returns for keys and values: bytes, or str with `decode_responses`."""
-    Result = typing_extensions.TypeAliasType("Result", Any, type_params=(_T,))
-    """Marks a command's result for scripts/client_types.py. Code that serves both clients sees Any."""
-else:
-    Data = TypeVar("Data")
-    Result = _T | Any
+Data = TypeVar("Data", bound=bytes | str, default=bytes)
+"""What a client returns for keys and values: bytes, or str with `decode_responses`."""
+type Result[T] = Any
+"""Marks a command's result for scripts/client_types.py. Code that serves both clients sees Any."""
 
 
 def _script(result: Any) -> Any:

@@ -148,11 +148,11 @@ def served_steps(route: AnyRoute, deadline: Deadline) -> Generator[Step, Any, Se
         cluster = sole(request)["cluster"]
         route.learn_layout(request.sent_to and request.sent_to.node, cluster)
         return Served.from_json(cluster["served"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise ProtocolError("malformed topology reply") from None
 
 
-def cutover_steps(attempt: int, deadline: Deadline, why: str) -> Generator[Step, Any, None]:
+def cutover_steps(attempt: int, deadline: Deadline, why: str) -> Generator[Step, Any]:
     """Pause while a slot changes its owner. Raises Unavailable at the deadline."""
     until = time.monotonic() + min(attempt * attempt, CLIENT_REDIRECT_DELAY_MS_MAX) / 1000
     if until >= deadline.at:

@@ -351,7 +351,7 @@ def _met_a_sync(reply: Reply) -> Loading | None:
 
 def exchange(
     route: Route, requests: Sequence[Request], deadline: Deadline, reply: Reply | None = None, *, until_first: bool = False
-) -> Generator[Step, Any, None]:
+) -> Generator[Step, Any]:
     """Fill in every request's `outcome`. Some may be out already, and a `reply` to one of them have come.
 
     With `until_first` it returns at the first outcome; another exchange can continue the other requests.
@@ -565,7 +565,7 @@ def _is_left_behind(route: Route, search: Probes, request: Request, now: float) 
 
 def pause(
     attempt: int, deadline: Deadline, error: ShmcacheError, *, now_or_never: bool = False
-) -> Generator[Step, Any, None]:
+) -> Generator[Step, Any]:
     """Wait before the next attempt; raises `error` when there is no time for one."""
     until = time.monotonic() + retry_delay(attempt)
     if now_or_never or until >= deadline.at:

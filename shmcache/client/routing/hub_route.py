@@ -70,7 +70,7 @@ class HubRoute:
         if isinstance(self._route, LocalRoute):
             try:
                 snapshot = self._route.attach().snapshot
-            except (InstanceNotFound, Unavailable):
+            except InstanceNotFound, Unavailable:
                 return None
             seen, target = self._latest
             if snapshot is not seen:
@@ -109,18 +109,18 @@ class HubRoute:
             with contextlib.suppress(CacheTimeout, Unavailable):
                 yield from self.prepare(deadline)
 
-    def prepare_subscriber(self, deadline: Deadline) -> Generator[Step, Any, None]:
+    def prepare_subscriber(self, deadline: Deadline) -> Generator[Step, Any]:
         """As `prepare`. A subscriber sends no request that would show that the server was killed."""
         yield from self._route.revive(deadline)
         yield from self.prepare(deadline)
 
-    def recheck(self, deadline: Deadline) -> Generator[Step, Any, None]:
+    def recheck(self, deadline: Deadline) -> Generator[Step, Any]:
         """In a cluster: look for a failover, which a subscriber's connection does not show."""
         assert isinstance(self._route, RouterRoute)
         yield from self._route.find(deadline)
         yield from self.prepare(deadline)
 
-    def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
+    def prepare(self, deadline: Deadline) -> Generator[Step, Any]:
         """Find the hub. Raises Unavailable if the instance has none."""
         route = self._route
         if route.memory is not None:
@@ -161,7 +161,7 @@ class HubRoute:
         self._remote, self._is_doubtful = (marked(control, DATA, None), messages), False
 
 
-def _start_hub(route: LocalRoute, deadline: Deadline) -> Generator[Step, Any, None]:
+def _start_hub(route: LocalRoute, deadline: Deadline) -> Generator[Step, Any]:
     """A background server starts its hub when it is asked to. The directory tells whether it did."""
     attachment = route.attachment
     if (

@@ -28,7 +28,7 @@ def ignored_by(snapshot: DirectorySnapshot, variables: dict[str, str]) -> list[s
             variables=variables,
             directory=os.getcwd(),
         )
-    except (ShmcacheError, OSError):
+    except ShmcacheError, OSError:
         return None
     return list(reply["ignored"])
 

@@ -88,7 +88,7 @@ class Layout:
             self._learn_epochs({name: int(state["epoch"]) for name, state in cluster["sets"].items()})
             if cluster["slots"]["version"] > self.owners.version:
                 self._adopt(SlotOwners.from_json(cluster["slots"]), cluster["nodes"])
-        except (AttributeError, KeyError, TypeError, ValueError):
+        except AttributeError, KeyError, TypeError, ValueError:
             raise ProtocolError("malformed topology reply") from None
 
     def watch(self, region: ClusterRegion) -> None:

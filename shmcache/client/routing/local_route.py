@@ -116,7 +116,7 @@ def _local_node(instance: str) -> "LocalNode | None":
 def _local_layout(instance: str, known: "Layout | None") -> "Layout | None":
     try:
         node = _local_node(instance)
-    except (InstanceNotFound, LayoutMismatch):
+    except InstanceNotFound, LayoutMismatch:
         return None
     return None if node is None else node.layout(known)
 
@@ -308,7 +308,7 @@ class LocalRoute:
         self.known = slots
         return new
 
-    def prepare(self, deadline: Deadline, *, regions_gone: bool = False) -> Generator[Step, Any, None]:
+    def prepare(self, deadline: Deadline, *, regions_gone: bool = False) -> Generator[Step, Any]:
         """Attach. An instance that is starting, or was there before, is waited for; one that never was is
         not.
         """
@@ -376,7 +376,7 @@ class LocalRoute:
             try:
                 known = ReplicationRegion.open(self._instance)
                 self._node = _local_node(self._instance) if self._as_client else None
-            except (InstanceNotFound, LayoutMismatch):
+            except InstanceNotFound, LayoutMismatch:
                 pass
             self._replication = (known, attachment.version)
         return known
@@ -405,7 +405,7 @@ class LocalRoute:
         if attachment is None or attachment.directory.version != attachment.version:
             try:
                 attachment = self.attach()
-            except (InstanceNotFound, Unavailable):
+            except InstanceNotFound, Unavailable:
                 return None
         if not flags & (frames.READ_ONLY | frames.CONTROL) and self._forwards(attachment):
             # The router passes it on to the primary.

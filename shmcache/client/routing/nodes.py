@@ -69,7 +69,7 @@ class Answer:
             return cls(
                 now, topology, identity, epoch, failover_ms, cluster["role"], takes_writes, hub, members
             )
-        except (AttributeError, KeyError, StopIteration, TypeError, ValueError):
+        except AttributeError, KeyError, StopIteration, TypeError, ValueError:
             raise ProtocolError("malformed topology reply") from None
 
 

@@ -148,7 +148,7 @@ class RouterRoute:
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
 
-    def find(self, deadline: Deadline) -> Generator[Step, Any, None]:
+    def find(self, deadline: Deadline) -> Generator[Step, Any]:
         """In a cluster: confirm the current node, or move to a better one."""
         from .search import find_steps
 
@@ -189,7 +189,7 @@ class RouterRoute:
         """Ask for the topology again before the next command."""
         self.known = self.layout = None
 
-    def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
+    def prepare(self, deadline: Deadline) -> Generator[Step, Any]:
         """Ask the router for the topology, once, and again when an answer shows that it has changed."""
         while not self.ready and self._must_wait_to_ask(deadline):
             yield Receive(time.monotonic() + POLL_S)

@@ -59,7 +59,7 @@ class Search:
             nodes.decide(now)
         return now + (CLIENT_OVERDUE_MS / 1000 if is_healthy and not is_urgent else _STEP_S)
 
-    def _probe(self, node: Node, now: float, pause_s: float) -> Generator[Step, Any, None]:
+    def _probe(self, node: Node, now: float, pause_s: float) -> Generator[Step, Any]:
         if node in self._out:
             node.asked(now)
         elif now - node.asked_at >= (CLIENT_RESEND_MS / 1000 if node.error else pause_s):

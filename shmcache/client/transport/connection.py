@@ -10,7 +10,7 @@ write is sent twice from here. See docs/internals/connections.md.
 import math
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, Generic, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from ..._engine import next_request_id
 from ...errors import CacheTimeout, NotAuthorized, ReleaseMismatch, ShmcacheError
@@ -25,7 +25,7 @@ from ...protocol.wire import codec, control_messages, frames
 from ..routing.endpoints import FORGOTTEN, REFUSED
 from ..routing.exchange import refusal_of
 from ..routing.policy import retry_delay, tries_again
-from .dialing import Dialer, L, Link, Message, Peer, clock_in
+from .dialing import Dialer, Link, Message, Peer, clock_in
 from .liveness import Liveness
 
 _NEVER_RAN: Final = "UNAVAILABLE", "the connection broke; not executed"
@@ -60,7 +60,7 @@ def _call(link: Link, name: str, arguments: dict[str, Any]) -> int:
     return number if link.send(control_messages.request(name, arguments, number)) else 0
 
 
-class Connection(Generic[L]):
+class Connection[L: Link]:
     """Its driver calls `advance` at `due_at`, and when a link signals. Only `advance` replaces links."""
 
     def __init__(

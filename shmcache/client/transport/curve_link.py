@@ -56,7 +56,7 @@ class CurveLink(SocketLink):
                 self._socket.send_multipart(message, zmq.DONTWAIT)
             else:
                 return False
-        except (LineGone, zmq.Again):
+        except LineGone, zmq.Again:
             self._is_open()
             return False
         return True

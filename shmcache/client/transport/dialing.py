@@ -4,7 +4,7 @@ import math
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ..._engine import SESSION_PREFIX, is_interrupt
 from ...errors import NotAuthorized, ShmcacheError
@@ -44,11 +44,8 @@ class Link(Protocol):
     def close(self) -> None: ...
 
 
-L = TypeVar("L", bound=Link)
-
-
 @dataclass(slots=True, eq=False, repr=False)
-class Peer(Generic[L]):
+class Peer[L: Link]:
     """A link, and what its server has said in answer to the hello."""
 
     link: L
@@ -74,7 +71,7 @@ def clock_in(result: Any) -> int | None:
     return result["us"] if isinstance(result, dict) and isinstance(result.get("us"), int) else None
 
 
-class Dialer(Generic[L]):
+class Dialer[L: Link]:
     """A slow attempt goes on beside the next one: its network may be slow, or its address dead."""
 
     def __init__(

@@ -10,6 +10,12 @@ const PATCHES: [(&str, &str); 3] = [
     ("discarded_results.h", include_str!("luajit/discarded_results.h")),
 ];
 
+#[allow(unsafe_code)]
+fn set_variable(name: &str, value: &str) {
+    // SAFETY: This script has only one thread.
+    unsafe { env::set_var(name, value) }
+}
+
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=SHMCACHE_SKIP_LUAJIT");
@@ -19,7 +25,7 @@ fn main() {
     }
     if env::var("CARGO_CFG_TARGET_OS").as_deref() == Ok("macos") {
         // Else the Makefile assumes the system that it runs on.
-        env::set_var("TARGET_SYS", "Darwin");
+        set_variable("TARGET_SYS", "Darwin");
     }
     let optimization = match env::var("OPT_LEVEL").as_deref() {
         Ok("0") => "-O0",
@@ -49,7 +55,7 @@ fn main() {
         ("MAKEFLAGS", format!("-j{}", env::var("NUM_JOBS").unwrap_or("1".into()))),
     ];
     for (name, value) in variables {
-        env::set_var(name, value);
+        set_variable(name, &value);
     }
     match luajit_src::Build::new().debug(false).try_build() {
         Ok(library) => library.print_cargo_metadata(),

@@ -78,7 +78,7 @@ def list_sets(directory: Path) -> list[SavedSet]:
             found.append(SavedSet(path, reason, number, *sizes, *flags, record.get("history")))
         except FileNotFoundError:
             found.append(SavedSet(path))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             found.append(SavedSet(path, f"other data ({RECORD} cannot be read)"))
     return sorted(found, key=lambda one: (one.number, one.path))
 

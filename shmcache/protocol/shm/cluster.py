@@ -317,7 +317,7 @@ def known_nodes(instance: str) -> list[NodeRecord]:
     """Empty if the instance is not in a cluster."""
     try:
         return list(read_memory(instance).nodes.values())
-    except (InstanceNotFound, LayoutMismatch):
+    except InstanceNotFound, LayoutMismatch:
         return []
 
 

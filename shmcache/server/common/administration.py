@@ -75,7 +75,7 @@ class Administration(ABC):
                     is_repeated=attempt > 0,
                 )
                 return
-            except (CacheTimeout, OutcomeUnknown):
+            except CacheTimeout, OutcomeUnknown:
                 progress = read_progress(self._instance)
                 if not wait or progress is None:
                     raise

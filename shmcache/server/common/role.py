@@ -12,7 +12,7 @@ import signal
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import setproctitle
 
@@ -34,7 +34,6 @@ STOP_ORDER: Final = b"!"
 """No other order contains this byte."""
 _ORDERS_BYTES_MAX: Final = 4_096
 _PR_SET_PDEATHSIG: Final = 1
-_Settings = TypeVar("_Settings", bound=Settings)
 
 
 class StopFlag:
@@ -112,12 +111,12 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
 Main = Callable[[dict[str, Any], StopFlag], int]
 
 
-def process_main(
-    role: str, kind: type[_Settings]
-) -> Callable[[Callable[[_Settings, StopFlag, Any], int]], Main]:
+def process_main[S: Settings](
+    role: str, kind: type[S]
+) -> Callable[[Callable[[S, StopFlag, Any], int]], Main]:
     """Decorates the `main` of a process, which then gets its parsed settings, the stop flag and its logger."""
 
-    def decorate(main: Callable[[_Settings, StopFlag, Any], int]) -> Main:
+    def decorate(main: Callable[[S, StopFlag, Any], int]) -> Main:
         def begin(found: dict[str, Any], stop: StopFlag) -> int:
             settings = kind.from_json(found)
             configure_logs(settings.log_level, settings.log_format)

@@ -23,7 +23,7 @@ def _running_request(instance: str, shard: int) -> int:
     try:
         with opened(region_name(instance, shard, "log")) as fd:
             return int.from_bytes(os.pread(fd, 8, LOG_RUNNING_AT), "little")
-    except (OSError, ShmcacheError):
+    except OSError, ShmcacheError:
         return 0
 
 

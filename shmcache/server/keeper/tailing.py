@@ -51,7 +51,7 @@ class Tailers:
         try:
             for shard, name in enumerate(self._names):
                 self._tailers.append(open_tailer(name, NAME, starts.get(shard)))
-        except (_engine.Overtaken, _engine.EngineError):
+        except _engine.Overtaken, _engine.EngineError:
             return False
         share = max(AOF_SHARD_LAG_BYTES_MIN, AOF_LAG_BYTES_MAX // len(self._names))
         self._lag_bytes_max = self._bound_bytes = min(share, self._tailers[0].ring_bytes // 2)

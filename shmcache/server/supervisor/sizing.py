@@ -35,7 +35,7 @@ def existing_sizes(instance: str) -> Sizes | None:
     try:
         # After an interrupted resharding the new regions come first.
         first = next((item for item in leftovers(instance) if item.info is not None), None)
-    except (OSError, ShmcacheError):
+    except OSError, ShmcacheError:
         return None
     if first is None or first.info is None:
         return None

@@ -33,7 +33,7 @@ unsafe fn bytes<'a>(data: *const c_char, length: usize) -> &'a [u8] {
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_open() -> Box<Handle> {
     // The standard error is the program's. The hook is this library's alone, and `shmcache_stats` reports the failure.
     static QUIET: Once = Once::new();
@@ -41,54 +41,54 @@ pub extern "C" fn shmcache_open() -> Box<Handle> {
     Box::default()
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_close(handle: Option<Box<Handle>>) {
     let _ = catch_unwind(AssertUnwindSafe(|| drop(handle)));
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_greeting(length: Option<&mut usize>) -> *const c_char {
     length.into_iter().for_each(|length| *length = GREETING.len());
     GREETING.as_ptr().cast()
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn shmcache_attach(handle: Option<&mut Handle>, line: *const c_char, length: usize) -> c_int {
     // SAFETY: the caller's promise above.
     let line = unsafe { bytes(line, length) };
     with(handle, false, |handle| handle.attach(line)).into()
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn shmcache_offer(handle: Option<&mut Handle>, requests: *const c_char, length: usize) -> usize {
     // SAFETY: the caller's promise above.
     let requests = unsafe { bytes(requests, length) };
     with(handle, 0, |handle| handle.offer(requests))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn shmcache_take(handle: Option<&mut Handle>, buffer: *mut c_char, room: usize) -> usize {
     // SAFETY: `take` lends at most `room` bytes of its own memory. The buffer may be uninitialised, so it is no slice.
     let copy = |replies: &[u8]| unsafe { std::ptr::copy_nonoverlapping(replies.as_ptr(), buffer.cast(), replies.len()) };
     with(handle.filter(|_| !buffer.is_null()), 0, |handle| handle.take(room, copy))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_sent(handle: Option<&mut Handle>, length: usize) {
     with(handle, (), |handle| handle.sent(length))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_received(handle: Option<&mut Handle>, length: usize) {
     with(handle, (), |handle| handle.received(length))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_is_alive(handle: Option<&mut Handle>) -> c_int {
     with(handle, false, |handle| handle.is_alive()).into()
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn shmcache_get(
     handle: Option<&mut Handle>,
     key: *const c_char,
@@ -109,7 +109,7 @@ pub unsafe extern "C" fn shmcache_get(
     with(handle, None, get).is_some().into()
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn shmcache_stats(handle: Option<&mut Handle>) -> Stats {
     let stats = with(handle, Default::default(), |handle| handle.stats());
     Stats {

@@ -184,7 +184,9 @@ impl View {
         let shards = from.list(|from| Some([from.object()?, from.object()?]))?;
         let slots = from
             .bytes()?
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
         let slots: Vec<u16> = slots.collect();
         if slots.len() != SLOT_COUNT || slots.iter().any(|&shard| usize::from(shard) >= shards.len()) {

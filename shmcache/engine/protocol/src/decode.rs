@@ -177,9 +177,9 @@ impl<'a> Decoder<'a> {
 /// A decoded batch. Commands are addressed by their numbers.
 pub struct Batch<'a> {
     payload: Cow<'a, [u8]>,
-    arguments: SmallVec<[Argument; 8]>,
+    arguments: SmallVec<Argument, 8>,
     /// By command: where its arguments end.
-    ends: SmallVec<[usize; 4]>,
+    ends: SmallVec<usize, 4>,
     arena: Vec<u8>,
     /// Commands that end in a map, ascending, with its place in the payload.
     maps: Vec<(usize, Range<usize>)>,
@@ -305,13 +305,16 @@ impl<'a> Batch<'a> {
 
     /// A command's arguments, the name first.
     #[inline(always)]
-    pub fn args(&self, number: usize) -> SmallVec<[&[u8]; 8]> {
+    pub fn args(&self, number: usize) -> SmallVec<&[u8], 8> {
         let (payload, arena, all) = (&self.payload[..], &self.arena[..], self.arguments_of(number));
         if all.len() > 8 {
-            return SmallVec::from_vec(all.iter().map(|one| one.of(payload, arena)).collect());
+            return Vec::from_iter(all.iter().map(|one| one.of(payload, arena))).into();
         }
-        let words = std::array::from_fn(|at| all.get(at).map_or(&[][..], |one| one.of(payload, arena)));
-        SmallVec::from_buf_and_len(words, all.len())
+        let mut words = SmallVec::inline::<8>(std::array::from_fn(|at| {
+            all.get(at).map_or(&[][..], |one| one.of(payload, arena))
+        }));
+        words.truncate(all.len());
+        words
     }
 
     /// One argument of a command; empty if it has fewer.

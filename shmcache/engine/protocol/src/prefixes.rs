@@ -11,7 +11,7 @@ pub const MATCH_ALL: [&[u8]; 2] = [b"MATCH", b"*"];
 
 /// Positions of the keys and key patterns. `command` is None for a command that Python executes.
 #[inline]
-pub fn prefixed<W: Words + ?Sized>(command: Option<Command>, rule: KeyRule, args: &W) -> SmallVec<[usize; 8]> {
+pub fn prefixed<W: Words + ?Sized>(command: Option<Command>, rule: KeyRule, args: &W) -> SmallVec<usize, 8> {
     match command {
         Some(Command::Keys | Command::Peerdel | Command::Unlease) => (1..args.count().min(2)).collect(),
         Some(Command::Scan) => SCAN_OPTIONS.values(args, &["MATCH"]).collect(),
@@ -25,15 +25,15 @@ pub fn in_database<T>(database: u8, spec: &Spec, args: &Args, with: impl FnOnce(
     if database == 0 {
         return with(args);
     }
-    let (prefix, mut room) = (prefix(database), SmallVec::<[u8; 256]>::new());
-    let mut words: SmallVec<[&[u8]; 8]> = args.into();
+    let (prefix, mut room) = (prefix(database), SmallVec::<u8, 256>::new());
+    let mut words: SmallVec<&[u8], 8> = args.into();
     if spec.command == Command::Scan {
-        words.insert_from_slice(2, &MATCH_ALL);
+        words.insert_from_slice_copy(2, &MATCH_ALL);
     }
     let places = prefixed(Some(spec.command), spec.key_rule(), &words[..]);
     for &at in &places {
-        room.extend_from_slice(&prefix);
-        room.extend_from_slice(words[at]);
+        room.extend_from_slice_copy(&prefix);
+        room.extend_from_slice_copy(words[at]);
     }
     let mut rest = &room[..];
     for &at in &places {

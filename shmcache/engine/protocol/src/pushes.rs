@@ -137,7 +137,7 @@ type Keys = HashSet<NonZeroU64, BuildHasherDefault<Identity>>;
 /// A set of hashes. Most are small, and most lookups ask for the latest, so the table is filled only on demand.
 #[derive(Default)]
 pub(crate) struct Hashes {
-    recent: smallvec::SmallVec<[NonZeroU64; 32]>,
+    recent: smallvec::SmallVec<NonZeroU64, 32>,
     older: Keys,
     /// The table's size when it is first needed.
     capacity: usize,
@@ -159,7 +159,7 @@ impl Hashes {
     #[inline]
     pub(crate) fn contains(&mut self, key: NonZeroU64) -> bool {
         self.recent.last() == Some(&key) || {
-            if self.recent.len() >= self.recent.inline_size() {
+            if self.recent.len() >= self.recent.capacity() {
                 self.older.reserve(std::mem::take(&mut self.capacity));
                 self.older.extend(self.recent.drain(..));
             }

@@ -13,7 +13,7 @@ pub const LOGIN_ARGUMENTS_MAX: usize = 10;
 pub const LOGIN_BULK_BYTES_MAX: usize = 16 << 10;
 const KEPT_SPANS: usize = 256;
 
-pub type Words<'a> = SmallVec<[&'a [u8]; 24]>;
+pub type Words<'a> = SmallVec<&'a [u8], 24>;
 
 /// Parses one request at a time. It keeps its progress, so a request that arrives in pieces is scanned once.
 #[derive(Default)]

@@ -12,7 +12,7 @@ pub struct RespSink {
     /// Of the reply that comes next, or is being written.
     reply: &'static Reply,
     /// Arrays that are not complete, unless all of the reply is plain.
-    open: SmallVec<[Open; 4]>,
+    open: SmallVec<Open, 4>,
 }
 
 struct Open {

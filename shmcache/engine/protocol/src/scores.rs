@@ -63,7 +63,7 @@ pub fn with_score_text<T>(score: f64, with: impl FnOnce(&[u8]) -> T) -> T {
     })
 }
 
-type Text = SmallVec<[u8; 32]>;
+type Text = SmallVec<u8, 32>;
 
 /// `text`: the shortest digits of a score that is neither zero nor a small integer, as `ryu` writes them.
 fn in_redis_notation<'a>(score: f64, text: &'a [u8], out: &'a mut Text) -> &'a [u8] {
@@ -91,7 +91,7 @@ fn in_redis_notation<'a>(score: f64, text: &'a [u8], out: &'a mut Text) -> &'a [
         -7..=0 => out.resize(exponent as usize + 1, b'0'),
         1.. if places >= 7 && exponent.abs() >= 4 => with_exponent(out, exponent),
         1.. if exponent >= 0 => out.insert(exponent as usize + 1, b'.'),
-        1.. => out.insert_from_slice(0, &b"0.00000"[..(1 - exponent) as usize]),
+        1.. => out.insert_from_slice_copy(0, &b"0.00000"[..(1 - exponent) as usize]),
         _ => with_exponent(out, exponent),
     }
     if score < 0.0 {
@@ -104,8 +104,8 @@ fn with_exponent(digits: &mut Text, exponent: i32) {
     if digits.len() > 1 {
         digits.insert(1, b'.');
     }
-    digits.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-    digits.extend_from_slice(itoa::Buffer::new().format(exponent.abs()).as_bytes());
+    digits.extend_from_slice_copy(if exponent < 0 { b"e-" } else { b"e+" });
+    digits.extend_from_slice_copy(itoa::Buffer::new().format(exponent.abs()).as_bytes());
 }
 
 /// One end of a range of scores.

@@ -161,7 +161,9 @@ pub fn slot_table(bytes: &[u8], shards: usize) -> PyResult<Vec<u16>> {
         )));
     }
     let slots: Vec<u16> = bytes
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| u16::from_le_bytes([pair[0], pair[1]]))
         .collect();
     // By the largest, which takes no branch for each slot: relays ask for every frame.

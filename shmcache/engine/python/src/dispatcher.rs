@@ -24,7 +24,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 use shm::clock::monotonic_coarse_us;
 use shm::system::HUGE_BUFFER_BYTES;
-use smallvec::{smallvec, SmallVec};
+use smallvec::SmallVec;
 use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
@@ -195,14 +195,14 @@ impl PyDispatcher {
             rest.skip(1).try_for_each(|arg| put(out, &arg).map(drop))?;
             return Ok((Reach::One(shard), Some(slot), key));
         }
-        let mut words: SmallVec<[Range<usize>; 32]> = SmallVec::new();
+        let mut words: SmallVec<Range<usize>, 32> = SmallVec::new();
         words.push(0..0);
         rest.try_for_each(|arg| match arg.cast_exact::<PyDict>() {
             Ok(caller) if is_raw && kind.spec().is_none() => put_caller(out, &caller),
             _ => put(out, &arg).map(|length| words.push(out.len() - length..out.len())),
         })?;
         let first = words.get(1).cloned().unwrap_or_default();
-        let words: SmallVec<[&[u8]; 32]> = words.into_iter().map(|word| &out[word]).collect();
+        let words: SmallVec<&[u8], 32> = words.into_iter().map(|word| &out[word]).collect();
         Ok((kind.reach(&self.slots, &words), None, first))
     }
 
@@ -516,7 +516,7 @@ impl PyDispatcher {
         let frame = Frame {
             shard: reach.shard(),
             flags,
-            places: smallvec![0],
+            places: [0].into(),
         };
         if let Some(engine) = instance.embedded.as_ref().filter(|_| payload.len() <= instance.frame_bytes) {
             let result = self.call_embedded(engine.bind(py), &frame, until_us, &payload, |reply| self.finished(kind, args, is_raw, reply));

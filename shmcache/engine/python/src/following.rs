@@ -38,7 +38,7 @@ impl PyBatches {
     fn add(&mut self, py: Python, commands: Vec<Vec<Bound<PyBytes>>>) -> PyResult<bool> {
         self.0.begin();
         for words in &commands {
-            let args: SmallVec<[&[u8]; 8]> = words.iter().map(|word| word.as_bytes()).collect();
+            let args: SmallVec<&[u8], 8> = words.iter().map(|word| word.as_bytes()).collect();
             self.0.push(0, resolve(&args).map_err(|fail| errors::fail(py, fail))?, &args);
         }
         Ok(self.0.end())

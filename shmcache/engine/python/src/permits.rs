@@ -66,11 +66,7 @@ impl PyPermit {
                 .ok(),
             (b'*' | b'~', Some(length)) => {
                 let items = (0..length).map(|_| self.value(py, reply, decodes));
-                Some(
-                    PyList::new(py, items.collect::<Option<SmallVec<[_; 16]>>>()?)
-                        .ok()?
-                        .into_any(),
-                )
+                Some(PyList::new(py, items.collect::<Option<SmallVec<_, 16>>>()?).ok()?.into_any())
             }
             (b'%', Some(length)) => {
                 let map = PyDict::new(py);
@@ -86,12 +82,12 @@ impl PyPermit {
 
     fn try_read<'py>(&self, args: &Bound<'py, PyTuple>, decodes: bool) -> Option<Bound<'py, PyAny>> {
         let (session, reply) = &mut *self.state.try_lock().ok()?;
-        let objects: SmallVec<[_; 12]> = args.iter().collect();
+        let objects: SmallVec<_, 12> = args.iter().collect();
         let words = objects
             .iter()
             .map(|arg| self.word(arg))
-            .collect::<Option<SmallVec<[_; 12]>>>()?;
-        let words: SmallVec<[&[u8]; 12]> = words.iter().map(|word| &**word).collect();
+            .collect::<Option<SmallVec<_, 12>>>()?;
+        let words: SmallVec<&[u8], 12> = words.iter().map(|word| &**word).collect();
         let is_local = session.read(local_spec(words.first()?)?, &words, None, reply);
         let value = is_local.then(|| self.value(args.py(), &mut &reply[..], decodes));
         reply.clear();

@@ -71,7 +71,7 @@ fn array<'py>(reply: &Reply, list: &Bound<'py, PyList>, to: For) -> PyResult<Bou
         };
         items.push(made(one, item, to)?);
     }
-    let pairs = || items.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
+    let pairs = || items.as_chunks::<2>().0.iter().map(|pair| (&pair[0], &pair[1]));
     let dict = PyDict::new(py);
     match reply {
         Reply::Map | Reply::Fields(_) | Reply::Pairs(_) if items.len() % 2 == 1 => {
@@ -146,7 +146,7 @@ fn finish<'py>(args: &Bound<'py, PyAny>, result: Bound<'py, PyAny>, decode: bool
 #[pyfunction]
 fn finish_all<'py>(commands: &Bound<'py, PyAny>, results: &Bound<'py, PyList>, decode: bool) -> PyResult<Bound<'py, PyList>> {
     // Most have one of a few names, which are the same objects.
-    let mut known: SmallVec<[(Bound<PyAny>, Option<&Spec>); 4]> = SmallVec::new();
+    let mut known: SmallVec<(Bound<PyAny>, Option<&Spec>), 4> = SmallVec::new();
     let mut finished = Vec::with_capacity(results.len());
     for (args, result) in commands.try_iter()?.zip(results) {
         let args = args?;
@@ -155,7 +155,7 @@ fn finish_all<'py>(commands: &Bound<'py, PyAny>, results: &Bound<'py, PyList>, d
             Some((_, spec)) => *spec,
             None => {
                 let spec = spec_of(&args);
-                if known.len() == known.inline_size() {
+                if known.len() == known.capacity() {
                     known.clear();
                 }
                 known.push((name, spec));

@@ -175,12 +175,9 @@ fn count_ones(value: &[u8], first: u64, end: u64) -> u64 {
     }
     let (first_byte, last_byte) = ((first / 8) as usize, ((end - 1) / 8) as usize);
     let bytes = &value[first_byte..=last_byte];
-    let mut words = bytes.chunks_exact(8);
-    let whole: u64 = words
-        .by_ref()
-        .map(|word| u64::from_ne_bytes(word.try_into().expect("eight bytes")).count_ones() as u64)
-        .sum();
-    let rest: u64 = words.remainder().iter().map(|byte| byte.count_ones() as u64).sum();
+    let (words, rest) = bytes.as_chunks();
+    let whole: u64 = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones() as u64).sum();
+    let rest: u64 = rest.iter().map(|byte| byte.count_ones() as u64).sum();
     let before = value[first_byte] & !(0xff >> (first % 8));
     let behind = value[last_byte] & (0x7f >> ((end - 1) % 8));
     whole + rest - before.count_ones() as u64 - behind.count_ones() as u64

@@ -97,14 +97,13 @@ fn murmur(data: &[u8]) -> u64 {
         (word ^ word >> SHIFT).wrapping_mul(FACTOR)
     };
     let mut hash = 0xadc8_3b19 ^ (data.len() as u64).wrapping_mul(FACTOR);
-    let mut words = data.chunks_exact(8);
-    for word in &mut words {
-        let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
-        hash = (hash ^ mix(word)).wrapping_mul(FACTOR);
+    let (words, rest) = data.as_chunks();
+    for &word in words {
+        hash = (hash ^ mix(u64::from_le_bytes(word))).wrapping_mul(FACTOR);
     }
-    if !words.remainder().is_empty() {
+    if !rest.is_empty() {
         let mut last = [0; 8];
-        last[..words.remainder().len()].copy_from_slice(words.remainder());
+        last[..rest.len()].copy_from_slice(rest);
         hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
     }
     hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
@@ -184,7 +183,7 @@ impl<'a> Sketch<'a> {
                 Family::Former => former_entries(self.body, visit),
             };
         }
-        for (group, bytes) in self.body.chunks_exact(3).enumerate() {
+        for (group, bytes) in self.body.as_chunks::<3>().0.iter().enumerate() {
             let word = bytes[0] as u32 | (bytes[1] as u32) << 8 | (bytes[2] as u32) << 16;
             for number in 0..4 {
                 let rank = (word >> (6 * number) & 0x3f) as u8;
@@ -277,8 +276,8 @@ fn runs(mut body: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), Fail> {
 
 fn former_entries(body: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), Fail> {
     let mut next = 0;
-    let entries = body.chunks_exact(FORMER_ENTRY_BYTES);
-    if !entries.remainder().is_empty() {
+    let (entries, rest) = body.as_chunks::<FORMER_ENTRY_BYTES>();
+    if !rest.is_empty() {
         return Err(corrupted());
     }
     for bytes in entries {
@@ -303,7 +302,7 @@ pub fn pack(family: Family, ranks: &Ranks) -> Vec<u8> {
         return [family.header(0), body].concat();
     }
     let mut value = family.header(1);
-    for four in ranks.chunks_exact(4) {
+    for four in ranks.as_chunks::<4>().0 {
         let word = four.iter().rev().fold(0, |word, &rank| word << 6 | rank as u32);
         value.extend_from_slice(&word.to_le_bytes()[..3]);
     }
@@ -326,7 +325,7 @@ fn pack_runs(ranks: &Ranks) -> Option<Vec<u8>> {
 
 fn pack_former(ranks: &Ranks) -> Option<Vec<u8>> {
     let mut body = Vec::new();
-    for (register, &rank) in ranks.iter().enumerate().filter(|(_, &rank)| rank != 0) {
+    for (register, &rank) in ranks.iter().enumerate().filter(|&(_, &rank)| rank != 0) {
         if body.len() == FORMER_ENTRIES_MAX * FORMER_ENTRY_BYTES {
             return None;
         }

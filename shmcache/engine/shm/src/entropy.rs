@@ -17,7 +17,7 @@ pub fn seed(seed: Option<u64>) {
 /// 64 random bits. Each call is a system call.
 #[allow(unsafe_code)]
 pub fn random_u64() -> u64 {
-    extern "C" {
+    unsafe extern "C" {
         // glibc, musl and macOS all have it, but the crate libc does not declare it for musl.
         fn getentropy(buffer: *mut libc::c_void, length: usize) -> libc::c_int;
     }

@@ -48,7 +48,7 @@ pub type Tag<'a> = (&'a [u8], &'a [u8; 8]);
 pub struct Shape<'a> {
     pub dtype: &'a str,
     pub is_fortran: bool,
-    pub dimensions: SmallVec<[u64; 4]>,
+    pub dimensions: SmallVec<u64, 4>,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -56,7 +56,7 @@ pub struct Envelope<'a> {
     pub kind: u8,
     /// 0: the value is fresh until its entry expires.
     pub fresh_until_ms: u64,
-    pub tags: SmallVec<[Tag<'a>; 4]>,
+    pub tags: SmallVec<Tag<'a>, 4>,
     pub shape: Option<Shape<'a>>,
     pub seal: Option<&'a [u8; SEAL_BYTES]>,
     pub fingerprint: Option<&'a Fingerprint>,
@@ -221,17 +221,16 @@ impl<'a> Envelope<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use smallvec::smallvec;
 
     fn full<'a>() -> Envelope<'a> {
         Envelope {
             kind: ARRAY,
             fresh_until_ms: 1 << 40,
-            tags: smallvec![(&b"tag:a"[..], b"12345678"), (&b""[..], b"abcdefgh")],
+            tags: [(&b"tag:a"[..], b"12345678"), (&b""[..], b"abcdefgh")].into(),
             shape: Some(Shape {
                 dtype: "<f8",
                 is_fortran: true,
-                dimensions: smallvec![3, 0, 1 << 33],
+                dimensions: [3, 0, 1 << 33].into(),
             }),
             seal: None,
             fingerprint: Some(&[9; FINGERPRINT_BYTES]),

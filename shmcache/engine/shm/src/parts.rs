@@ -41,7 +41,7 @@ const _: () = assert!(LONG_KEY_BYTES.is_multiple_of(8) && LONG_START_BYTES <= MA
 
 /// Keys up to here need no memory of their own.
 const SHORT_BYTES: usize = 64;
-pub type PartKey = SmallVec<[u8; SHORT_BYTES]>;
+pub type PartKey = SmallVec<u8, SHORT_BYTES>;
 
 /// Identifies a large collection. The id alone does not: stored data from earlier releases can have one id in several slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,10 +79,11 @@ pub fn part_key(slot: u16, id: u64, name: &[u8]) -> PartKey {
     // Filled in where it stays: a vector that grows piece by piece takes as long as the look-up, and to move one that was just written byte by byte nearly so.
     let length = NAME_AT + name.len();
     let mut key = if length <= SHORT_BYTES {
-        PartKey::from_buf_and_len([0; SHORT_BYTES], length)
+        PartKey::inline([0; SHORT_BYTES])
     } else {
-        PartKey::from_elem(0, length)
+        PartKey::from(vec![0; length])
     };
+    key.truncate(length);
     let bytes = key.as_mut_slice();
     bytes[..SLOT_AT].copy_from_slice(&PREFIX);
     bytes[SLOT_AT..ID_AT].copy_from_slice(&slot.to_le_bytes());

@@ -35,8 +35,8 @@ const fn tables() -> [[u16; 256]; 8] {
 #[inline]
 fn crc16(data: &[u8]) -> u16 {
     let mut crc = 0u16;
-    let mut chunks = data.chunks_exact(8);
-    for chunk in &mut chunks {
+    let (chunks, rest) = data.as_chunks::<8>();
+    for chunk in chunks {
         crc = TABLES[7][(chunk[0] ^ (crc >> 8) as u8) as usize]
             ^ TABLES[6][(chunk[1] ^ crc as u8) as usize]
             ^ TABLES[5][chunk[2] as usize]
@@ -46,7 +46,7 @@ fn crc16(data: &[u8]) -> u16 {
             ^ TABLES[1][chunk[6] as usize]
             ^ TABLES[0][chunk[7] as usize];
     }
-    for &byte in chunks.remainder() {
+    for &byte in rest {
         crc = crc << 8 ^ TABLES[0][((crc >> 8) as u8 ^ byte) as usize];
     }
     crc
@@ -59,7 +59,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
         let marked = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'{'; 8]);
         marked.wrapping_sub(u64::from_le_bytes([1; 8])) & !marked & u64::from_le_bytes([0x80; 8]) != 0
     };
-    let plain = 8 * key.chunks_exact(8).take_while(|word| !word.first_chunk().is_some_and(has_brace)).count();
+    let plain = 8 * key.as_chunks::<8>().0.iter().take_while(|word| !has_brace(word)).count();
     let Some(open) = key[plain..].iter().position(|&byte| byte == b'{').map(|at| plain + at) else {
         return key;
     };
@@ -110,7 +110,7 @@ impl SlotSet {
     /// `word(n)`: the bits of the slots from 64 n on.
     pub fn of_words(word: impl Fn(usize) -> u64) -> SlotSet {
         let mut set = SlotSet::all();
-        set.0.chunks_exact_mut(8).enumerate().for_each(|(number, bytes)| bytes.copy_from_slice(&word(number).to_le_bytes()));
+        set.0.as_chunks_mut::<8>().0.iter_mut().enumerate().for_each(|(number, bytes)| bytes.copy_from_slice(&word(number).to_le_bytes()));
         set
     }
 

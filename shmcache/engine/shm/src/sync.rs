@@ -47,7 +47,7 @@ impl Word for AtomicU64 {
     }
 
     fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> bool {
-        self.fetch_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
+        self.try_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
     }
 }
 
@@ -75,6 +75,6 @@ impl Word for std::sync::atomic::AtomicU64 {
     }
 
     fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> bool {
-        self.fetch_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
+        self.try_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
     }
 }

@@ -66,5 +66,5 @@ class Prefork:
         for worker, ours, their_fd in self._sockets:
             try:
                 worker.successor = Successor(int(ours.recv(32)), ours, their_fd, is_loaded=True)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 ours.close()

@@ -37,7 +37,7 @@ impl Peer {
     pub fn write(&mut self, poll: &Epoll) {
         let is_blocked = loop {
             let Some(first) = self.queue.front() else { break false };
-            let mut slices: SmallVec<[IoSlice; 8]> = SmallVec::new();
+            let mut slices: SmallVec<IoSlice, 8> = SmallVec::new();
             slices.push(IoSlice::new(&first[self.sent..]));
             slices.extend(
                 self.queue

@@ -58,7 +58,14 @@ impl Replay {
     }
 
     /// Of the newest `messages` (0: all) up to `upto` and not older than `oldest_ms`: those behind `after`, oldest first.
-    pub fn select(&self, topic: &[u8], upto: u64, messages: u64, oldest_ms: u64, after: u64) -> impl Iterator<Item = &[u8]> {
+    pub fn select(
+        &self,
+        topic: &[u8],
+        upto: u64,
+        messages: u64,
+        oldest_ms: u64,
+        after: u64,
+    ) -> impl Iterator<Item = &[u8]> + use<'_> {
         let all = self.by_topic.get(topic).into_iter().flatten();
         let fitting = all.filter(move |kept| kept.seq <= upto && kept.unix_ms >= oldest_ms);
         let older = if messages == 0 {

@@ -333,7 +333,7 @@ fn is_subscribable(topic: &[u8]) -> bool {
     }
 }
 
-fn parse(flags: u8, mut payload: &[u8]) -> Option<SmallVec<[Command<'_>; 16]>> {
+fn parse(flags: u8, mut payload: &[u8]) -> Option<SmallVec<Command<'_>, 16>> {
     let mut commands = SmallVec::new();
     if let kind @ (CHANNEL | SHARD) = *payload.first()? {
         let (topic, data) = hub_wire::split_topic(payload)?;

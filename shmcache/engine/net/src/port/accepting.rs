@@ -157,7 +157,7 @@ impl Io {
         let count = |clients: usize| (clients < most).then_some(clients + 1);
         if is_denied {
             connection.refuse(PROTECTED);
-        } else if self.cx.shared.clients.fetch_update(Relaxed, Relaxed, count).is_err() {
+        } else if self.cx.shared.clients.try_update(Relaxed, Relaxed, count).is_err() {
             connection.refuse(FULL);
             self.cx.counts.rejected += 1;
             self.complain(|| format!("{most} clients are connected to this gateway (--resp-clients, CONFIG SET maxclients)"));

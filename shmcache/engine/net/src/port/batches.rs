@@ -11,7 +11,7 @@ const CONNECTIONS_MIN: usize = 3;
 /// The extra cache lines keep the buffers in different sets of the processor's cache.
 const STRIDE_BYTES: usize = READ_BYTES + 5 * 64;
 
-type Ids = SmallVec<[u64; BATCH]>;
+type Ids = SmallVec<u64, BATCH>;
 
 #[derive(Default)]
 pub struct Batches {

@@ -129,10 +129,11 @@ impl Connection {
             return self.reject(cx, Some(row), Fail::new("NOAUTH", "Authentication required."));
         }
         let is_denied = !self.clearance.is_checked() && self.is_denied(row, args);
-        if cx.options.redirects.is_some() && !is_denied {
-            if let Some(flow) = self.redirect(cx, row, args, self.clearance.is_checked() || !checks) {
-                return flow;
-            }
+        if cx.options.redirects.is_some()
+            && !is_denied
+            && let Some(flow) = self.redirect(cx, row, args, self.clearance.is_checked() || !checks)
+        {
+            return flow;
         }
         let may_be_refused = is_queued && cx.topology.as_ref().is_some_and(|topology| topology.is_read_only);
         if !self.clearance.is_checked() && (checks || may_be_refused || is_denied) {

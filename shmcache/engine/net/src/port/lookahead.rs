@@ -14,14 +14,14 @@ const REQUEST_BYTES_MAX: usize = 512;
 
 /// Prefetch the keys of the single-key reads that `input` begins with. Returns the bytes of those requests.
 pub fn look_ahead(reader: &Shards, parser: &mut Parser, input: &[u8], database: u8) -> usize {
-    let mut keys = SmallVec::<[_; KEYS_AHEAD]>::new();
+    let mut keys = SmallVec::<_, KEYS_AHEAD>::new();
     let bytes = scan(parser, input, |key| {
         let shard = reader.shard_of(key).shard;
         let hash = match database {
             0 => shard.hash(key),
             _ => {
-                let mut stored = SmallVec::<[u8; 128]>::from_slice(&databases::prefix(database));
-                stored.extend_from_slice(key);
+                let mut stored = SmallVec::<u8, 128>::from(databases::prefix(database));
+                stored.extend_from_slice_copy(key);
                 shard.hash(&stored)
             }
         };

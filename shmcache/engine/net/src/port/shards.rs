@@ -109,7 +109,7 @@ impl Shards {
         self.places.get_mut(number)?.take()
     }
 
-    pub fn active_numbers(&self) -> SmallVec<[usize; 32]> {
+    pub fn active_numbers(&self) -> SmallVec<usize, 32> {
         self.active.as_slice().into()
     }
 
@@ -239,7 +239,7 @@ impl Shard {
     /// `bodies`: of the last items, which were added without them.
     pub fn send_with(&mut self, lane: Lane, bodies: &[&[u8]]) -> u64 {
         self.send_by(lane, |line, header, payload| {
-            let parts: SmallVec<[&[u8]; 16]> = std::iter::once(payload).chain(bodies.iter().copied()).collect();
+            let parts: SmallVec<&[u8], 16> = std::iter::once(payload).chain(bodies.iter().copied()).collect();
             line.send_parts(header, &parts)
         })
     }

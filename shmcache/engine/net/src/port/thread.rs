@@ -287,10 +287,10 @@ impl Io {
 
     fn send(&mut self) -> Option<Duration> {
         let cx = &mut self.cx;
-        if let Some(fd) = cx.feed.fd() {
-            if cx.hub_fd.replace(fd) != Some(fd) {
-                let _ = self.epoll.add(&fd, HUB);
-            }
+        if let Some(fd) = cx.feed.fd()
+            && cx.hub_fd.replace(fd) != Some(fd)
+        {
+            let _ = self.epoll.add(&fd, HUB);
         }
         cx.feed.flush();
         let waiting = cx.shards.active().map(Shard::gathered).sum();

@@ -216,7 +216,7 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
 
 /// The reverse of `write_command`.
 #[inline]
-pub fn read_command(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
+pub fn read_command(body: &[u8]) -> SmallVec<&[u8], 8> {
     let mut body = Results(body);
     let mut words = SmallVec::new();
     for _ in 0..body.array().unwrap_or(0) {

@@ -185,7 +185,7 @@ impl Connection {
             let unit = &queue.units[at];
             unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
         };
-        let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
+        let mut wave: SmallVec<usize, 32> = open.take_while(is_alike).collect();
         // Deferring the last reads costs no round trip, and keeps their replies within the output limit.
         while wave.len() > 1 && queue.units[wave[wave.len() - 1]].is_deferrable() {
             wave.pop();
@@ -217,7 +217,7 @@ impl Connection {
         // While a script may touch undeclared keys, nothing may be in flight at another shard.
         // EVAL decides whether EVALSHA finds its script, in any shard, so the two never share a wave.
         let (mut has_scripts, mut is_spread, mut namings, mut bytes) = (false, false, 0, 0);
-        let mut fitting = SmallVec::<[usize; 32]>::with_capacity(plan.units);
+        let mut fitting = SmallVec::<usize, 32>::with_capacity(plan.units);
         for (number, &at) in wave[..plan.units].iter().enumerate() {
             let unit = &units[at];
             if plan.defers(number, unit.effect) {
@@ -256,7 +256,7 @@ impl Connection {
             (Some(_), true) => Lane::JoinedReads,
         };
         let bytes = self.queue.units[wave[count - 1]].body.end - self.queue.units[wave[0]].body.start;
-        let mut begun: SmallVec<[u16; 8]> = SmallVec::new();
+        let mut begun: SmallVec<u16, 8> = SmallVec::new();
         let shards = if plan.joined.is_some() {
             1
         } else {
@@ -296,7 +296,7 @@ impl Connection {
                 .iter()
                 .map(|&at| &self.queue.units[at])
                 .filter(|unit| shard_of(unit) == number);
-            let bodies: SmallVec<[&[u8]; 16]> = units.map(|unit| &self.queue.bodies[unit.body.clone()]).collect();
+            let bodies: SmallVec<&[u8], 16> = units.map(|unit| &self.queue.bodies[unit.body.clone()]).collect();
             shard.send_with(lane, &bodies);
         }
         self.wait = Wait::Units(count);

@@ -13,7 +13,7 @@ pub const ENVELOPE: &[u8] = b"\0\xffSHMFWD";
 pub const FRAMES_MAX: usize = 64;
 
 /// A connection's identity, and then the number of its socket: identities of two sockets may be equal.
-pub type Client = SmallVec<[u8; 24]>;
+pub type Client = SmallVec<u8, 24>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Route {

@@ -50,7 +50,7 @@ struct Kept {
     until_us: u64,
     hops: Box<[Vec<u8>]>,
     header: Header,
-    payload: SmallVec<[u8; 24]>,
+    payload: SmallVec<u8, 24>,
 }
 
 /// Of a kept reply. Its queue may be half empty, and each allocation has an overhead.
@@ -184,7 +184,7 @@ impl Sessions {
             until_us,
             hops: route.hops[..].into(),
             header: *header,
-            payload: SmallVec::from_slice(payload),
+            payload: SmallVec::from(payload),
         });
         session.bytes += bytes;
         self.bytes += bytes;

@@ -28,7 +28,7 @@ impl Listener {
     /// The sender of the next message, whose first frame is its identity. None also for a revoked key's message.
     pub fn receive(&mut self, frames: &mut Vec<Frame>) -> Option<Client> {
         self.is_due = self.socket.receive(frames, FRAMES_MAX + 1, false);
-        let mut client = Client::from_slice(frames.first().filter(|_| self.is_due)?);
+        let mut client = Client::from(&frames.first().filter(|_| self.is_due)?[..]);
         client.push(self.number);
         let last = frames.last()?;
         let (fd, key) = (last.source().map(|fd| fd as u64), last.user_id());

@@ -88,7 +88,7 @@ pub struct Frame {
     pub shard: u16,
     pub flags: u8,
     /// Positions in the pipeline, ascending.
-    pub places: SmallVec<[usize; 2]>,
+    pub places: SmallVec<usize, 2>,
 }
 
 impl Frame {

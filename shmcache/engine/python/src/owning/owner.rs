@@ -450,7 +450,9 @@ impl PyOwner {
         open_log: Option<Py<PyAny>>,
     ) -> PyResult<()> {
         let slots: Vec<u16> = slots
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|slot| u16::from_le_bytes([slot[0], slot[1]]))
             .collect();
         if slots.len() != SLOT_COUNT {

@@ -66,10 +66,10 @@ impl PyCallSite {
 
     #[inline]
     fn is_outdated(&self, py: Python) -> PyResult<bool> {
-        if let Some((watch, absent)) = &self.watch {
-            if !are_bound(watch.bind(py).getattr(intern!(py, "bindings"))?.cast()?, absent.bind(py))? {
-                return Ok(true);
-            }
+        if let Some((watch, absent)) = &self.watch
+            && !are_bound(watch.bind(py).getattr(intern!(py, "bindings"))?.cast()?, absent.bind(py))?
+        {
+            return Ok(true);
         }
         self.probe
             .as_ref()
@@ -91,7 +91,7 @@ impl PyCallSite {
         }
         let (locate, row, fetcher) = (self.locate.bind(py), self.row.bind(py), source.cast_exact::<PyFetcher>().ok());
         let prefix = fetcher.map_or(&[][..], |fetcher| fetcher.get().prefix());
-        name.extend_from_slice(prefix);
+        name.extend_from_slice_copy(prefix);
         let fingerprint: Bound<PyBytes> = match locate.cast_exact::<PyKeyPlan>() {
             Ok(plan) => plan.get().locate(args, kwargs, &mut name)?,
             Err(_) => append_located(locate.call(args, Some(kwargs))?, &mut name)?,

@@ -170,14 +170,14 @@ impl PyFetcher {
     /// None for an unusual type: Python knows what to make of it.
     #[inline]
     fn name(&self, key: &Bound<PyAny>, name: &mut Name) -> Option<()> {
-        name.extend_from_slice(&self.cache.prefix);
+        name.extend_from_slice_copy(&self.cache.prefix);
         if let Ok(text) = key.cast_exact::<PyString>() {
-            name.extend_from_slice(text.to_str().ok()?.as_bytes());
+            name.extend_from_slice_copy(text.to_str().ok()?.as_bytes());
         } else if let Ok(bytes) = key.cast_exact::<PyBytes>() {
-            name.extend_from_slice(bytes.as_bytes());
+            name.extend_from_slice_copy(bytes.as_bytes());
         } else {
             let number: i64 = key.cast_exact::<PyInt>().ok()?.extract().ok()?;
-            name.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+            name.extend_from_slice_copy(itoa::Buffer::new().format(number).as_bytes());
         }
         Some(())
     }

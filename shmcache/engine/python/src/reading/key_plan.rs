@@ -7,8 +7,8 @@ use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyInt, PyString, PyTuple, PyType
 use smallvec::SmallVec;
 
 /// A key after its cache's prefix.
-pub type Name = SmallVec<[u8; 128]>;
-type Values<'py> = SmallVec<[Bound<'py, PyAny>; 6]>;
+pub type Name = SmallVec<u8, 128>;
+type Values<'py> = SmallVec<Bound<'py, PyAny>, 6>;
 
 /// A function's parameters.
 #[derive(FromPyObject)]
@@ -73,8 +73,8 @@ pub struct PyKeyPlan {
 /// Append a str, which may have lone surrogates.
 pub fn append_text(text: &Bound<PyAny>, name: &mut Name) -> PyResult<()> {
     match text.cast::<PyString>()?.to_str() {
-        Ok(text) => name.extend_from_slice(text.as_bytes()),
-        Err(_) => name.extend_from_slice(text.call_method1("encode", ("utf-8", "surrogatepass"))?.extract()?),
+        Ok(text) => name.extend_from_slice_copy(text.as_bytes()),
+        Err(_) => name.extend_from_slice_copy(text.call_method1("encode", ("utf-8", "surrogatepass"))?.extract()?),
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ fn append_int(value: &Bound<PyAny>, name: &mut Name) -> bool {
         .ok()
         .and_then(|number| number.extract::<i64>().ok());
     number
-        .inspect(|&number| name.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()))
+        .inspect(|&number| name.extend_from_slice_copy(itoa::Buffer::new().format(number).as_bytes()))
         .is_some()
 }
 
@@ -125,7 +125,7 @@ fn append_quoted(value: &Bound<PyAny>, name: &mut Name) -> bool {
         return false;
     };
     name.push(b'\'');
-    name.extend_from_slice(text.as_bytes());
+    name.extend_from_slice_copy(text.as_bytes());
     name.push(b'\'');
     true
 }
@@ -195,7 +195,7 @@ impl PyKeyPlan {
                 locate,
             } => {
                 let start = key.len();
-                key.extend_from_slice(name);
+                key.extend_from_slice_copy(name);
                 if self.append_tuple(&values, *characters_max, is_spelled.bind(py), key)? {
                     return Ok(fingerprint.bind(py).clone());
                 }
@@ -221,12 +221,12 @@ impl PyKeyPlan {
                         }),
                 );
                 for (number, field) in fields.iter().enumerate() {
-                    key.extend_from_slice(&field.0);
+                    key.extend_from_slice_copy(&field.0);
                     let start = key.len();
                     details.push(self.append_field(field, &values[field.1], detail.bind(py), key)?);
                     details.extend((number > 0).then(|| PyInt::new(py, characters_in(&key[start..])).into_any()));
                 }
-                key.extend_from_slice(end);
+                key.extend_from_slice_copy(end);
                 Ok(refined.bind(py).call1(PyTuple::new(py, details)?)?.cast_into()?)
             }
         }
@@ -242,7 +242,7 @@ impl PyKeyPlan {
         let start = key.len();
         key.push(b'(');
         for (at, value) in values.iter().enumerate() {
-            key.extend_from_slice(if at > 0 { b", " } else { b"" });
+            key.extend_from_slice_copy(if at > 0 { b", " } else { b"" });
             if append_int(value, key) {
                 continue;
             }
@@ -258,7 +258,7 @@ impl PyKeyPlan {
                 append_text(value.repr()?.as_any(), key)?;
             }
         }
-        key.extend_from_slice(if values.len() == 1 { b",)" } else { b")" });
+        key.extend_from_slice_copy(if values.len() == 1 { b",)" } else { b")" });
         Ok(key.len() - start <= characters_max || characters_in(&key[start..]) <= characters_max)
     }
 

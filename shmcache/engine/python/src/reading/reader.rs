@@ -335,12 +335,12 @@ impl PyReader {
 
     #[pyo3(signature = (*args))]
     pub(crate) fn command<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
-        let objects: SmallVec<[_; 4]> = args.iter_borrowed().collect();
-        let mut words = SmallVec::<[Cow<[u8]>; 4]>::new();
+        let objects: SmallVec<_, 4> = args.iter_borrowed().collect();
+        let mut words = SmallVec::<Cow<[u8]>, 4>::new();
         for arg in &objects {
             words.push(borrow_bytes(arg)?);
         }
-        let args: SmallVec<[&[u8]; 4]> = words.iter().map(Deref::deref).collect();
+        let args: SmallVec<&[u8], 4> = words.iter().map(Deref::deref).collect();
         let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
         if spec.flags & table::LOCAL == 0 {
             return Err(EngineError::new_err(format!("{} is not answered from shared memory", spec.name)));

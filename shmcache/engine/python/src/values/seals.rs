@@ -33,7 +33,7 @@ pub struct PySigner {
 impl PySigner {
     /// `head` is the envelope, which ends with a seal.
     fn hmac(&self, (secret, keyed): &Secret, name: &[u8], head: &[u8], payload: &Bound<PyAny>) -> PyResult<CtOutput<Keyed>> {
-        let (py, length, mut start) = (payload.py(), (name.len() as u64).to_le_bytes(), SmallVec::<[u8; 256]>::new());
+        let (py, length, mut start) = (payload.py(), (name.len() as u64).to_le_bytes(), SmallVec::<u8, 256>::new());
         for part in [
             &length,
             name,
@@ -42,7 +42,7 @@ impl PySigner {
             &head[8..head.len() - SEAL_BYTES],
             &[0; SEAL_BYTES],
         ] {
-            start.extend_from_slice(part);
+            start.extend_from_slice_copy(part);
         }
         let is_buffer = payload.is_exact_instance_of::<PyBytes>() || payload.is_exact_instance_of::<PyMemoryView>();
         if !is_buffer || payload.len()? > SHORT_BYTES_MAX {

@@ -99,7 +99,7 @@ impl<'a, 'py> Unpacker<'a, 'py> {
     /// A list, or a type that is marked by an empty extension.
     #[inline(never)]
     fn list(&mut self, length: usize, depth: usize) -> Found<'py> {
-        let (py, mut items) = (self.py, SmallVec::<[_; 8]>::with_capacity(length.min(1024)));
+        let (py, mut items) = (self.py, SmallVec::<_, 8>::with_capacity(length.min(1024)));
         let (code, make) = match *self.rest {
             [0xc7, 0, code, ..] if length > 0 => (code, self.shared.makers.bind(py).get_item(code)?),
             _ => (0, None),

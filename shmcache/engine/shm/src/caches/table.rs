@@ -92,7 +92,7 @@ impl<'a, W: Word + 'a, F: Fn(u64) -> &'a W> Table<F> {
             }
             let mut buffer = [0; mark::BYTES];
             let mark = Mark::decode(identity, &mut buffer, |start, out| {
-                for (at, bytes) in (mark_at(place) + start as u64..).step_by(8).zip(out.chunks_exact_mut(8)) {
+                for (at, bytes) in (mark_at(place) + start as u64..).step_by(8).zip(out.as_chunks_mut::<8>().0) {
                     bytes.copy_from_slice(&self.0(at).load(Relaxed).to_le_bytes());
                 }
             });

@@ -57,7 +57,7 @@ macro_rules! counter {
 
             #[inline(always)]
             fn replace(&self, next: impl FnMut(u32) -> Option<u32>) {
-                let _ = self.fetch_update(Ordering::Release, Ordering::Relaxed, next);
+                let _ = self.try_update(Ordering::Release, Ordering::Relaxed, next);
             }
         }
     };

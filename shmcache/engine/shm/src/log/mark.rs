@@ -39,7 +39,7 @@ pub type Needs = Vec<(u16, u64)>;
 /// Record in `needs` that the logs of these `shards` must be read up to `stamp`.
 #[cold]
 pub fn add_needs(shards: &[u8], stamp: u64, needs: &mut Needs) {
-    for shard in shards.chunks_exact(2) {
+    for shard in shards.as_chunks::<2>().0 {
         let shard = u16::from_le_bytes([shard[0], shard[1]]);
         match needs.iter_mut().find(|need| need.0 == shard) {
             Some(need) => need.1 = need.1.max(stamp),

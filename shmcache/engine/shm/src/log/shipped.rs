@@ -140,7 +140,7 @@ pub fn unpack_acks(data: &[u8]) -> Option<(&str, Vec<(u16, u64)>)> {
     if crc32c::crc32c(body).to_le_bytes() != checksum || rows.len() % POSITION_BYTES != 0 {
         return None;
     }
-    let row = |row: &[u8]| {
+    let row = |row: &[u8; POSITION_BYTES]| {
         let (shard, position) = row.split_at(2);
         (
             u16::from_le_bytes(shard.try_into().expect("two bytes")),
@@ -149,7 +149,7 @@ pub fn unpack_acks(data: &[u8]) -> Option<(&str, Vec<(u16, u64)>)> {
     };
     Some((
         std::str::from_utf8(id).ok()?,
-        rows.chunks_exact(POSITION_BYTES).map(row).collect(),
+        rows.as_chunks::<POSITION_BYTES>().0.iter().map(row).collect(),
     ))
 }
 

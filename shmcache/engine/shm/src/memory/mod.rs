@@ -203,16 +203,13 @@ impl Mapping {
         self.check(at, padded(out.len() as u64));
         // SAFETY: the source is in bounds, and `out` is no part of the mapping.
         let moved = unsafe { move_block(self.base.add(at as usize), out.as_mut_ptr().cast(), out.len()) };
-        let mut words = out[moved..].chunks_exact_mut(8);
+        let (words, rest) = out[moved..].as_chunks_mut::<8>();
         let mut place = at + moved as u64;
-        for chunk in &mut words {
-            // An array: the compiler does not see by itself that a chunk's copy is one move.
-            let chunk: &mut [_; 8] = chunk.try_into().expect("eight bytes");
+        for chunk in words {
             // SAFETY: the word is aligned, and in the range checked above.
             *chunk = word_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed));
             place += WORD;
         }
-        let rest = words.into_remainder();
         if !rest.is_empty() {
             // SAFETY: the word is aligned, and in the range checked above.
             let last = word_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed));
@@ -238,15 +235,15 @@ impl Mapping {
         self.check(at, padded(data.len() as u64));
         // SAFETY: the destination is in bounds, and no slice of the mapping is lent while it is written.
         let moved = unsafe { move_block(data.as_ptr(), self.base.add(at as usize), data.len()) };
-        let mut words = data[moved..].chunks_exact(8);
+        let (words, rest) = data[moved..].as_chunks();
         let mut place = at + moved as u64;
-        for chunk in &mut words {
-            let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
+        for chunk in words {
+            let word = u64::from_le_bytes(*chunk);
             // SAFETY: the word is aligned, and in the range checked above.
             unsafe { self.word_unchecked(place) }.store(word, Ordering::Relaxed);
             place += WORD;
         }
-        if !words.remainder().is_empty() {
+        if !rest.is_empty() {
             // SAFETY: the word is aligned, and in the range checked above.
             unsafe { self.word_unchecked(place) }.store(tail_word(data), Ordering::Relaxed);
         }
@@ -257,17 +254,17 @@ impl Mapping {
     fn equals(&self, at: u64, data: &[u8]) -> bool {
         assert!(at.is_multiple_of(WORD));
         self.check(at, padded(data.len() as u64));
-        let mut words = data.chunks_exact(8);
+        let (words, rest) = data.as_chunks();
         let mut place = at;
-        for chunk in &mut words {
-            let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
+        for chunk in words {
+            let word = u64::from_le_bytes(*chunk);
             // SAFETY: the word is aligned, and in the range checked above.
             if unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed) != word {
                 return false;
             }
             place += WORD;
         }
-        let rest = words.remainder().len() as u64;
+        let rest = rest.len() as u64;
         // SAFETY: the word is aligned, and in the range checked above.
         rest == 0 || low_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed), rest) == tail_word(data)
     }

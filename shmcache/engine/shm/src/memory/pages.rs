@@ -98,7 +98,7 @@ impl Pages {
                     Some(u64::from_le_bytes(bytes))
                 };
                 let word = self.mapping.word(at - skipped as u64);
-                word.fetch_update(Ordering::Release, Ordering::Relaxed, merge)
+                word.try_update(Ordering::Release, Ordering::Relaxed, merge)
                     .expect("`merge` always has a result");
             }
             (at, data) = (at + part.len() as u64, rest);

@@ -46,7 +46,7 @@ fn packed_digest(record: &Record) -> u64 {
 fn combined(value: u64, stamp: u64, deadline: u64, node: u16, kind_code: u8) -> u64 {
     let origin = (node as u64) << 8 | kind_code as u64;
     let mut rest = [0; 32];
-    for (room, word) in rest.chunks_exact_mut(8).zip([value, stamp, deadline, origin]) {
+    for (room, word) in rest.as_chunks_mut::<8>().0.iter_mut().zip([value, stamp, deadline, origin]) {
         room.copy_from_slice(&word.to_le_bytes());
     }
     xxh3_64(&rest)

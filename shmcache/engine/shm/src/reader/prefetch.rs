@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 3;
 /// requested: first the buckets, then entries and overflow buckets.
 #[inline]
 pub fn prefetch<'a>(keys: impl Iterator<Item = (&'a ShardReader, u64)>) {
-    let mut keys: SmallVec<[_; KEYS_AHEAD]> = keys
+    let mut keys: SmallVec<_, KEYS_AHEAD> = keys
         .take(KEYS_AHEAD)
         .map(|(shard, hash)| (shard, hash, IndexWord::EMPTY))
         .collect();

@@ -370,7 +370,7 @@ impl<'a> Leaf<'a> {
 
     #[inline(always)]
     fn find_hashed(&self, key: Key, needs_place: bool) -> Result<Place, Torn> {
-        let (mut at, mut before, mut starts) = (0, 0, SmallVec::<[u16; 128]>::new());
+        let (mut at, mut before, mut starts) = (0, 0, SmallVec::<u16, 128>::new());
         while at < self.items.len() {
             let (item, end) = self.item_at(at)?;
             // A scan seeks its cursor with an empty name, which is not the element of that name.

@@ -101,16 +101,16 @@ pub fn tree_of(kind: Kind, name: &[u8]) -> usize {
 
 /// A member's name in the tree of scores by member.
 #[inline]
-pub fn member_name(member: &[u8]) -> SmallVec<[u8; 24]> {
+pub fn member_name(member: &[u8]) -> SmallVec<u8, 24> {
     match member.len() <= PLAIN_MEMBER_BYTES_MAX {
-        true => SmallVec::from_slice(member),
+        true => SmallVec::from(member),
         false => digest_name(blake3::hash(member).as_bytes(), member),
     }
 }
 
-fn digest_name(digest: &[u8], start: &[u8]) -> SmallVec<[u8; 24]> {
-    let mut name = SmallVec::from_slice(&digest[..PLAIN_MEMBER_BYTES_MAX]);
-    name.extend_from_slice(&member_tag(start));
+fn digest_name(digest: &[u8], start: &[u8]) -> SmallVec<u8, 24> {
+    let mut name = SmallVec::from(&digest[..PLAIN_MEMBER_BYTES_MAX]);
+    name.extend_from_slice_copy(&member_tag(start));
     name
 }
 

@@ -276,7 +276,7 @@ impl<P: Pages> View<'_, P> {
         let node = self.node(slot, above)?;
         if node.level == 0 {
             let leaf = Self::leaf(self.pages, self.format, node, &mut self.buffers.leaf)?;
-            let (mut at, mut starts) = (0, SmallVec::<[u16; 128]>::new());
+            let (mut at, mut starts) = (0, SmallVec::<u16, 128>::new());
             while is_reverse && at < leaf.items.len() {
                 starts.push(at as u16);
                 at = leaf.end_of(at)?;

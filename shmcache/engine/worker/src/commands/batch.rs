@@ -499,7 +499,7 @@ impl Owner {
 
     /// Prefetch the keys of the next commands together. Returns the first command that is not covered.
     fn prefetch_keys_from(&self, batch: &Batch, mut number: usize) -> usize {
-        let mut keys: SmallVec<[&[u8]; PREFETCHED]> = SmallVec::new();
+        let mut keys: SmallVec<&[u8], PREFETCHED> = SmallVec::new();
         while number < batch.count() && keys.len() < PREFETCHED / 2 {
             match table::find(batch.arg(number, 0)).filter(|spec| spec.keys.1 == -1) {
                 Some(spec) => keys.extend(batch.args(number).into_iter().skip(spec.keys.0 as usize).step_by(spec.keys.2 as usize).take(PREFETCHED / 2)),

@@ -33,10 +33,10 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     };
     let kind = entry.meta.kind();
     let mut bytes = owner.footprint(entry.offset);
-    if kind.is_collection() {
-        if let Opened::Large(large) = owner.opened(args[2], kind, entry) {
-            bytes += owner.bytes_below_root(large.collection(), kind);
-        }
+    if kind.is_collection()
+        && let Opened::Large(large) = owner.opened(args[2], kind, entry)
+    {
+        bytes += owner.bytes_below_root(large.collection(), kind);
     }
     out.int(bytes as i64);
     Ok(())

@@ -22,8 +22,8 @@ const COMMANDS: usize = 64;
 const BYTES: usize = 16 << 10;
 
 /// The commands that follow in the batch.
-pub(super) trait Commands<'a>: Iterator<Item = SmallVec<[&'a [u8]; 8]>> {}
-impl<'a, T: Iterator<Item = SmallVec<[&'a [u8]; 8]>>> Commands<'a> for T {}
+pub(super) trait Commands<'a>: Iterator<Item = SmallVec<&'a [u8], 8>> {}
+impl<'a, T: Iterator<Item = SmallVec<&'a [u8], 8>>> Commands<'a> for T {}
 
 impl Owner {
     /// Run a command with those of `next` that are like it. Returns how many have run; 0 if it has to run by itself.
@@ -73,7 +73,7 @@ impl Owner {
             }
             _ => None,
         });
-        let elements: SmallVec<[&[u8]; COMMANDS]> = std::iter::once(element).chain(alike).collect();
+        let elements: SmallVec<&[u8], COMMANDS> = std::iter::once(element).chain(alike).collect();
         if elements.len() == 1 || self.parked.is_awaited(key) {
             return 0;
         }

@@ -10,7 +10,7 @@ pub fn check(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
     if args.len().is_multiple_of(2) {
         return Err(Fail::arity("checkstamp"));
     }
-    for pair in args[1..].chunks_exact(2) {
+    for pair in args[1..].as_chunks::<2>().0 {
         let stamp = owner.lookup(pair[0]).map_or(0, |entry| owner.stamp(&entry));
         if stamp as i64 != int_arg(pair[1])? {
             return Err(Fail::new("ABORTED", "a watched key has changed"));

@@ -214,7 +214,7 @@ fn check_pairs(args: &Args, name: &str) -> Result<(), Fail> {
 
 /// Keys and values of MSET.
 fn pairs_of<'a>(args: &'a Args) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    args[1..].chunks_exact(2).map(|pair| (pair[0], pair[1]))
+    args[1..].as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1]))
 }
 
 fn setrange(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {

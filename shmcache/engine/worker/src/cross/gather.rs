@@ -64,7 +64,7 @@ fn each(owner: &mut Owner, commands: Vec<Vec<&[u8]>>) -> Result<Vec<Answer>, Fai
 /// MSETEX, as one SET for each key.
 fn set_strings(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
     let request = assign::Msetex::parse(owner, args)?;
-    let pairs = request.pairs.chunks_exact(2);
+    let pairs = request.pairs.as_chunks::<2>().0.iter();
     if let Some(must_exist) = request.must_exist {
         let found = each(owner, pairs.clone().map(|pair| vec![&b"EXISTS"[..], pair[0]]).collect())?;
         if found.iter().any(|found| (found.int() != 0) != must_exist) {
@@ -77,7 +77,7 @@ fn set_strings(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
         Some(0) => &[],
         Some(_) => &[b"PXAT", deadline.as_bytes()],
     };
-    each(owner, pairs.map(|pair| [&[&b"SET"[..]], pair, lifetime].concat()).collect())?;
+    each(owner, pairs.map(|pair| [&[&b"SET"[..]], &pair[..], lifetime].concat()).collect())?;
     Ok(true)
 }
 
@@ -119,7 +119,7 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
 fn fetch(owner: &mut Owner, keys: &[&[u8]]) -> Result<(), Fail> {
     let keys: Vec<&[u8]> = keys.iter().copied().filter(|key| owner.shard_of(key) != owner.own_shard()).collect();
     let asked = keys.iter().flat_map(|&key| [vec![&b"DUMP"[..], key], vec![&b"PEXPIRETIME"[..], key]]);
-    for (key, found) in keys.iter().zip(each(owner, asked.collect())?.chunks_exact(2)) {
+    for (key, found) in keys.iter().zip(each(owner, asked.collect())?.as_chunks::<2>().0) {
         if let Answer::Bytes(payload) = &found[0] {
             let deadline = found[1].int().max(0).to_string();
             let args: &Args = &[b"RESTORE", key, deadline.as_bytes(), payload, b"REPLACE", b"ABSTTL"];

@@ -97,10 +97,10 @@ impl Owner {
     pub(crate) fn run_round(&mut self, jobs: &mut [Job], watch: &mut Watch) {
         let round = Round::plan(self, jobs);
         // Before any shard is locked: a prepared part must never wait, because tailers need it to go on.
-        if let Some((shard, name)) = self.peers.as_mut().and_then(|peers| peers.laggard(round.written_shards())) {
-            if jobs[0].wait_for_tailer(shard, name) {
-                return;
-            }
+        if let Some((shard, name)) = self.peers.as_mut().and_then(|peers| peers.laggard(round.written_shards()))
+            && jobs[0].wait_for_tailer(shard, name)
+        {
+            return;
         }
         let claims_all = round.locks_all || round.units.iter().any(|&(at, ..)| jobs[at].claims_all);
         let job = &mut jobs[0];

@@ -71,7 +71,7 @@ impl Heap {
             .large
             .range(..=page)
             .next_back()
-            .filter(|(&first, large)| page < first + large.pages)
+            .filter(|&(&first, large)| page < first + large.pages)
         {
             return (Part::Large(large.offset), first..first + large.pages);
         }
@@ -116,7 +116,7 @@ impl Heap {
     }
 
     /// What to move next: places of one slab with their class, or one large entry. None when the pages are empty.
-    pub fn obstacles(&mut self, job: &mut Emptying) -> Option<(Option<usize>, SmallVec<[Offset; SLICE_ENTRIES_MAX]>)> {
+    pub fn obstacles(&mut self, job: &mut Emptying) -> Option<(Option<usize>, SmallVec<Offset, SLICE_ENTRIES_MAX>)> {
         self.hold_free_pages(job);
         let next_large = self
             .large
@@ -130,7 +130,7 @@ impl Heap {
             }
             job.next_page = slab.map_or(job.next_page + 1, |slab| slab.pages().end).min(job.pages.end);
         }
-        next_large.map(|(_, large)| (None, SmallVec::from_elem(large.offset, 1)))
+        next_large.map(|(_, large)| (None, SmallVec::from([large.offset])))
     }
 
     /// Let new entries in again. `is_stuck`: the part at `job.page()` could not be emptied.

@@ -32,7 +32,7 @@ impl Index {
     pub fn merge(&mut self, map: &mut OwnerMap, heap: &mut Heap, hints: &mut Hints) -> Result<(u64, u64), Full> {
         let state = self.state.previous();
         let (last, into) = (state.buckets(), state.split());
-        let mut words = SmallVec::<[(u64, u8); 16]>::new();
+        let mut words = SmallVec::<(u64, u8), 16>::new();
         self.for_each(map, last, |place, word| {
             words.push((word.0, hints.mark(self.mark_at(place.at))))
         });
@@ -55,14 +55,14 @@ impl Index {
         self.end_change(map, into);
         // Whoever is still reading in there looks again. It stays closed until a split uses it.
         bucket::begin_change(map.word(self.bucket_at(last)));
-        for overflow in self.overflow_buckets(map, last).collect::<SmallVec<[Offset; 4]>>() {
+        for overflow in self.overflow_buckets(map, last).collect::<SmallVec<Offset, 4>>() {
             heap.free_bucket(map, overflow);
         }
         Ok((last, into))
     }
 
     /// Empty places of a bucket's chain.
-    fn free_places(&self, map: &OwnerMap, bucket: u64) -> SmallVec<[u64; 16]> {
+    fn free_places(&self, map: &OwnerMap, bucket: u64) -> SmallVec<u64, 16> {
         let places = self.chain(map, bucket).flat_map(Span::places);
         places.filter(|&at| map.load(at) == IndexWord::EMPTY.0).collect()
     }

@@ -136,13 +136,13 @@ impl Index {
         for &hash in hashes {
             self.prefetch(map, hash);
         }
-        let mut chained = SmallVec::<[(Span, u64); PREFETCHED]>::new();
+        let mut chained = SmallVec::<(Span, u64), PREFETCHED>::new();
         for &hash in hashes {
             let next = Self::prefetch_in(map, self.span_of(self.state.bucket_of(hash)), hash);
             chained.extend(next.map(|span| (span, hash)));
         }
         for _ in 0..PREFETCHED_LINKS {
-            chained.retain(|(span, hash)| Self::prefetch_in(map, *span, *hash).map(|next| *span = next).is_some());
+            chained.retain_mut(|(span, hash)| Self::prefetch_in(map, *span, *hash).map(|next| *span = next).is_some());
         }
     }
 
@@ -161,7 +161,7 @@ impl Index {
 
     /// A bucket and its overflow buckets.
     #[inline(always)]
-    pub fn chain<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Span> + 'a {
+    pub fn chain<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Span> + 'a + use<'a> {
         chain_from(map, self.span_of(bucket))
     }
 
@@ -274,10 +274,10 @@ impl Index {
             return false;
         }
         // A split that died between its last stores left words behind that belong to the new half, or twice.
-        let mut seen = SmallVec::<[u64; 16]>::new();
-        let mut keep = SmallVec::<[(u64, u8); 16]>::new();
+        let mut seen = SmallVec::<u64, 16>::new();
+        let mut keep = SmallVec::<(u64, u8), 16>::new();
         let mut dropped = false;
-        let mut words = SmallVec::<[(Place, IndexWord); 16]>::new();
+        let mut words = SmallVec::<(Place, IndexWord), 16>::new();
         self.for_each(map, bucket, |place, word| words.push((place, word)));
         for (place, word) in words {
             if seen.contains(&word.0) || self.state.bucket_of(self.hash_of(map, word.offset())) != bucket {

@@ -40,9 +40,9 @@ impl Index {
         self.commit_buckets(map, hints, new + 1)?;
         self.prefetch_bucket(map, old + 1);
         let next = self.state.next();
-        let mut stay = SmallVec::<[(u64, u8); 16]>::new();
-        let mut go = SmallVec::<[(u64, u8); 16]>::new();
-        let mut words = SmallVec::<[(Place, IndexWord); 16]>::new();
+        let mut stay = SmallVec::<(u64, u8), 16>::new();
+        let mut go = SmallVec::<(u64, u8), 16>::new();
+        let mut words = SmallVec::<(Place, IndexWord), 16>::new();
         self.for_each(map, old, |place, word| words.push((place, word)));
         for (place, word) in words {
             let mark = hints.mark(self.mark_at(place.at));
@@ -50,7 +50,7 @@ impl Index {
             if goes { &mut go } else { &mut stay }.push((word.0, mark));
         }
         // Memory first: nothing may fail once the change has begun.
-        let mut overflow = SmallVec::<[Offset; 4]>::new();
+        let mut overflow = SmallVec::<Offset, 4>::new();
         let mut room = PLACES;
         while room < go.len() {
             match self.allocate_overflow(map, heap, hints, map.overflow_bytes()) {
@@ -122,7 +122,7 @@ impl Index {
     /// Leave only `stay` in a chain, moved to its front. Each word is written at or before the place it came from, in order,
     /// so that none is ever missing.
     pub(super) fn close_ranks(&self, map: &mut OwnerMap, hints: &Hints, bucket: u64, stay: &[(u64, u8)]) {
-        let spans: SmallVec<[Span; 4]> = self.chain(map, bucket).collect();
+        let spans: SmallVec<Span, 4> = self.chain(map, bucket).collect();
         let mut rest = stay.iter();
         for at in spans.into_iter().flat_map(Span::places) {
             if !IndexWord(map.load(at)).is_link() {

@@ -31,7 +31,7 @@ impl Owner {
             return false;
         }
         let buckets = self.index.state.buckets();
-        let mut group = SmallVec::<[u64; GROUP]>::new();
+        let mut group = SmallVec::<u64, GROUP>::new();
         let mut taken = 0;
         while taken < GROUP {
             let Some(bucket) = self.deadlines.take_due(self.now_ms) else {

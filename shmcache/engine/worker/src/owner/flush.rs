@@ -86,7 +86,7 @@ impl Owner {
 
     /// `bury`: the marks have no room for the flush, so its keys are remembered one by one, as by any other deletion.
     pub(super) fn flush_bucket(&mut self, bucket: u64, origin: Origin, scope: &[u8], bury: bool) {
-        let mut words = SmallVec::<[IndexWord; 8]>::new();
+        let mut words = SmallVec::<IndexWord, 8>::new();
         self.index.for_each(&self.map, bucket, |_, word| {
             if self.is_flushed(word, origin, scope) && !(bury && word.is_tombstone()) {
                 words.push(word);

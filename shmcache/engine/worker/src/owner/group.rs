@@ -49,7 +49,7 @@ fn removes_root(map: &OwnerMap, before: &Pending, next: Option<Offset>) -> bool 
 struct Undo {
     /// The overlay's length at the start.
     length: usize,
-    replaced: SmallVec<[Replaced; 4]>,
+    replaced: SmallVec<Replaced, 4>,
 }
 
 struct Replaced {
@@ -276,7 +276,7 @@ impl Owner {
         if self.in_group() {
             return self.nested(|owner| pairs.try_for_each(|(key, value)| owner.put(key, Kind::String, value, 0).map(drop)));
         }
-        let pairs: SmallVec<[(&[u8], &[u8]); PREFETCHED]> = pairs.collect();
+        let pairs: SmallVec<(&[u8], &[u8]), PREFETCHED> = pairs.collect();
         if self.overwrite_all(&pairs) {
             return Ok(());
         }

@@ -281,10 +281,10 @@ impl Owner {
     #[inline]
     pub fn use_key(&mut self, key: &[u8]) -> Option<Entry> {
         let entry = self.lookup(key);
-        if let Some(Entry { place: Some(place), meta, .. }) = entry {
-            if !meta.is_part() {
-                self.evictor.touch_once(&self.hints, self.index.mark_at(place.at));
-            }
+        if let Some(Entry { place: Some(place), meta, .. }) = entry
+            && !meta.is_part()
+        {
+            self.evictor.touch_once(&self.hints, self.index.mark_at(place.at));
         }
         entry
     }

@@ -66,7 +66,7 @@ impl Owner {
         let Some(place) = place.filter(|_| meta.long() == old.meta.long() && can_be_redone) else {
             return false;
         };
-        self.write_value(old, place, &SmallVec::<[u8; 256]>::from_slice(value), deadline, origin);
+        self.write_value(old, place, &SmallVec::<u8, 256>::from(value), deadline, origin);
         self.free_entry(new);
         true
     }
@@ -97,7 +97,7 @@ impl Owner {
         if self.used_bytes() > self.memory_limit() {
             return false;
         }
-        let mut places = SmallVec::<[(Entry, Place); PREFETCHED]>::new();
+        let mut places = SmallVec::<(Entry, Place), PREFETCHED>::new();
         let mut intents = Intents::default();
         let mut bytes = 0;
         for (key, value) in pairs {
@@ -112,7 +112,7 @@ impl Owner {
         if bytes > self.log.max_group_bytes() {
             return false;
         }
-        let mut origins = SmallVec::<[Origin; PREFETCHED]>::new();
+        let mut origins = SmallVec::<Origin, PREFETCHED>::new();
         for (number, ((key, value), (old, _))) in pairs.iter().zip(&places).enumerate() {
             let origin = self.next_origin();
             let flags = if number + 1 < pairs.len() { FLAG_MORE } else { 0 };

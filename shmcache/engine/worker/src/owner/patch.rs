@@ -243,9 +243,9 @@ impl Owner {
 
     fn stage_patch(&mut self, record: Record, at: usize, bytes: &[u8], entry: Offset) {
         self.tell_leases(record.key, Effect::Patch);
-        let mut value = SmallVec::<[u8; 256]>::from_slice(&(at as u64).to_le_bytes());
-        value.extend_from_slice(&entry.0.to_le_bytes());
-        value.extend_from_slice(bytes);
+        let mut value = SmallVec::<u8, 256>::from((at as u64).to_le_bytes());
+        value.extend_from_slice_copy(&entry.0.to_le_bytes());
+        value.extend_from_slice_copy(bytes);
         self.log.stage_patch(Record { value: &value, ..record });
     }
 

@@ -435,7 +435,7 @@ impl Owner {
 
     /// `bury`: leave a tombstone.
     pub(super) fn erase_as(&mut self, found: &Found, effect: Effect, origin: Origin, bury: bool) {
-        let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(found.offset));
+        let key = SmallVec::<u8, 64>::from(self.key_at(found.offset));
         self.stage_delete(&key, effect, origin, false);
         self.log.commit();
         pass(FailPoint::LogPublished);

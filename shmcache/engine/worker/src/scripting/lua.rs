@@ -52,7 +52,7 @@ struct Activation {
     frame: c_int,
 }
 
-extern "C-unwind" {
+unsafe extern "C-unwind" {
     fn luaL_newstate() -> State;
     fn luaL_openlibs(state: State);
     fn lua_close(state: State);
@@ -82,7 +82,7 @@ macro_rules! methods {
         $(#[$doc:meta])* $method:ident = $function:ident($($name:ident: $kind:ty),*) $(-> $result:ty)?
         $(where $($check:ident($value:expr)),+)?;
     )*) => {
-        extern "C-unwind" { $(fn $function(state: State, $($name: $kind),*) $(-> $result)?;)* }
+        unsafe extern "C-unwind" { $(fn $function(state: State, $($name: $kind),*) $(-> $result)?;)* }
         impl Lua {$(
             $(#[$doc])*
             #[inline]

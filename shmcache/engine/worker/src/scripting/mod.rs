@@ -360,11 +360,12 @@ impl Owner {
             place,
             ..
         } = *request;
-        if self.is_sharded() && entry.runs_script() {
-            if let Err(fail) = self.check_served(args[script_keys(args)].iter().copied()) {
-                out.fail(&fail);
-                return Instant::now();
-            }
+        if self.is_sharded()
+            && entry.runs_script()
+            && let Err(fail) = self.check_served(args[script_keys(args)].iter().copied())
+        {
+            out.fail(&fail);
+            return Instant::now();
         }
         let is_counted = request.was_stopped;
         let (is_inside, start) = (self.in_group(), out.len());

@@ -87,7 +87,7 @@ fn push_truth(lua: &Lua, truth: bool) -> i32 {
 ///
 /// # Safety
 /// The arguments stay on the stack while the result is in use.
-unsafe fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
+unsafe fn words(lua: &Lua) -> Result<SmallVec<&[u8], 8>, String> {
     let (mut words, mut bytes) = (SmallVec::new(), 0);
     for at in 1..=lua.top() {
         match lua.kind(at) {

@@ -476,13 +476,13 @@ fn answer(
             return Ok(Answered::Done);
         }
     }
-    if header[0] == header::VERSION && header[1] & !header::HOST_CLOCK == header::CONTROL && may_run && !is_late(header) {
-        if let Some(ack) = Ack::of_wait_call(payload) {
-            let reply = held_call(Route::Line(number), header, Body::Count, ack, false, rule);
-            held.push(reply, owner.log_position(), monotonic_us());
-            latencies.ended = Instant::now();
-            return Ok(Answered::Done);
-        }
+    if header[0] == header::VERSION && header[1] & !header::HOST_CLOCK == header::CONTROL && may_run && !is_late(header)
+        && let Some(ack) = Ack::of_wait_call(payload)
+    {
+        let reply = held_call(Route::Line(number), header, Body::Count, ack, false, rule);
+        held.push(reply, owner.log_position(), monotonic_us());
+        latencies.ended = Instant::now();
+        return Ok(Answered::Done);
     }
     Ok(Answered::Passed(*header, payload.to_vec()))
 }

@@ -73,8 +73,8 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-pub(super) fn pairs_of<'a>(args: &[&'a [u8]]) -> SmallVec<[Pair<'a>; 4]> {
-    args.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect()
+pub(super) fn pairs_of<'a>(args: &[&'a [u8]]) -> SmallVec<Pair<'a>, 4> {
+    args.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect()
 }
 
 /// A field's value.

@@ -83,7 +83,7 @@ impl Changes {
         let mut at = 2;
         while let Some(&word) = args.get(at) {
             let more = args.len() - at - 1;
-            let lower: SmallVec<[u8; 32]> = word.iter().map(u8::to_ascii_lowercase).collect();
+            let lower: SmallVec<u8, 32> = word.iter().map(u8::to_ascii_lowercase).collect();
             match lower.as_slice() {
                 b"*" if adds => break,
                 b"maxlen" | b"minid" if more > 0 => {

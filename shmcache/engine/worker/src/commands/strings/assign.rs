@@ -247,7 +247,7 @@ impl<'a> Msetex<'a> {
 
 pub fn msetex(owner: &mut Owner, args: &Args) -> Result<bool, Fail> {
     let Msetex { pairs, must_exist, deadline } = Msetex::parse(owner, args)?;
-    let mut pairs = pairs.chunks_exact(2);
+    let mut pairs = pairs.as_chunks::<2>().0.iter();
     if must_exist.is_some_and(|wanted| pairs.clone().any(|pair| owner.use_key(pair[0]).is_some() != wanted)) {
         return Ok(false);
     }

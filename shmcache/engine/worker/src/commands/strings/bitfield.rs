@@ -11,10 +11,10 @@ use smallvec::SmallVec;
 const GAP_BYTES_MIN: usize = 256;
 
 /// Copies of the parts of a value that have the fields, with their positions, in ascending order. The value grows to `length`.
-fn windows(value: &[u8], length: usize, steps: &[(Field, Action)]) -> SmallVec<[(usize, Vec<u8>); 8]> {
+fn windows(value: &[u8], length: usize, steps: &[(Field, Action)]) -> SmallVec<(usize, Vec<u8>), 8> {
     // A field that is only read may lie after the end.
     let span = |(field, _): &(Field, Action)| (length.min((field.offset / 8) as usize), length.min(field.end()));
-    let mut spans: SmallVec<[(usize, usize); 8]> = steps.iter().map(span).collect();
+    let mut spans: SmallVec<(usize, usize), 8> = steps.iter().map(span).collect();
     spans.sort_unstable();
     spans.dedup_by(|next, last| {
         (next.0 < last.1 + GAP_BYTES_MIN)
@@ -69,7 +69,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         answers.push(answer);
     }
     if changed {
-        let mut writes: SmallVec<[_; 8]> = windows
+        let mut writes: SmallVec<_, 8> = windows
             .iter()
             .map(|(start, value)| changed_part(before, *start, value))
             .collect();

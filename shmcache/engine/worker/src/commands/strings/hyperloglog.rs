@@ -23,7 +23,7 @@ pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Si
 pub(crate) fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let entry = string_entry(owner, args[1])?;
     let old = Sketch::open(entry.as_ref().map_or(EMPTY, |entry| owner.value(entry)))?;
-    let places: SmallVec<[_; 4]> = args[2..].iter().map(|element| old.family.place(element)).collect();
+    let places: SmallVec<_, 4> = args[2..].iter().map(|element| old.family.place(element)).collect();
     let risen = old.raised(&places)?.or_else(|| entry.is_none().then(|| EMPTY.to_vec()));
     if let Some(value) = &risen {
         // A dense sketch has 12 KB, and changes in one place for each element.

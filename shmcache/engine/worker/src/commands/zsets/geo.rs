@@ -31,7 +31,7 @@ pub fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         return Err(Fail::syntax());
     }
     let mut pairs: Vec<Scored> = Vec::with_capacity(triples.len() / 3);
-    for triple in triples.chunks_exact(3) {
+    for triple in triples.as_chunks::<3>().0 {
         pairs.push((Point::parse(triple[0], triple[1])?.score(), triple[2]));
     }
     if pairs.is_empty() {

@@ -71,7 +71,7 @@ fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> 
         return Err(Fail::err("INCR option supports a single increment-element pair"));
     }
     let mut scored: Vec<Scored> = Vec::with_capacity(pairs.len() / 2);
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         scored.push((score_arg(pair[0])?, pair[1]));
     }
     if rules.add {

@@ -99,7 +99,7 @@ impl<'a> Remote<'a> {
             ]
         });
         let numbers = each(owner, questions.collect())?;
-        let sources = (keys.into_iter().zip(kinds).zip(numbers.chunks_exact(2)))
+        let sources = (keys.into_iter().zip(kinds).zip(numbers.as_chunks::<2>().0))
             .map(|((key, kind), numbers)| Source {
                 key,
                 kind,

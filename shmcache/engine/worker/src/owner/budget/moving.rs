@@ -42,7 +42,7 @@ impl Owner {
 
     /// Have `pages` free pages side by side, but for those of the entry at `spare`. False if moving does not do it within `taken_max` pages.
     pub(super) fn clear_stretch(&mut self, pages: u64, spare: Option<Offset>, taken_max: u64) -> bool {
-        let mut fixed = SmallVec::<[u64; TRIES_MAX]>::new();
+        let mut fixed = SmallVec::<u64, TRIES_MAX>::new();
         while self.walk.is_none() && fixed.len() < TRIES_MAX {
             let Some(job) = self.heap.hold_stretch(
                 &mut self.map,

@@ -54,10 +54,10 @@ impl Owner {
     #[inline]
     pub(in crate::owner) fn allocate(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         // A new key may need an overflow bucket as well.
-        if bytes <= AT_ONCE_BYTES_MAX && self.used_bytes() + entry_footprint(bytes) + BUCKET_BYTES <= self.memory_limit() {
-            if let Ok(offset) = self.allocate_within_bound(bytes) {
-                return Ok(offset);
-            }
+        if bytes <= AT_ONCE_BYTES_MAX && self.used_bytes() + entry_footprint(bytes) + BUCKET_BYTES <= self.memory_limit()
+            && let Ok(offset) = self.allocate_within_bound(bytes)
+        {
+            return Ok(offset);
         }
         // The open group frees the pages that it has replaced.
         self.with_credit(self.collections.drafts.replaced_bytes, |owner| owner.allocate_at_limit(bytes, replaced))
@@ -72,10 +72,10 @@ impl Owner {
     /// Memory for a page or a head. It may exceed the limit by `credit`, which the change frees afterwards.
     #[inline]
     pub(in crate::owner) fn allocate_page(&mut self, bytes: u64, credit: u64) -> Result<Offset, Refused> {
-        if self.used_bytes() + entry_footprint(bytes) <= self.memory_limit().saturating_add(credit) {
-            if let Ok(offset) = self.allocate_within_bound(bytes) {
-                return Ok(offset);
-            }
+        if self.used_bytes() + entry_footprint(bytes) <= self.memory_limit().saturating_add(credit)
+            && let Ok(offset) = self.allocate_within_bound(bytes)
+        {
+            return Ok(offset);
         }
         self.allocate_page_at_limit(bytes, credit)
     }
@@ -296,10 +296,10 @@ impl Owner {
                 continue;
             }
             let credit = self.old_value(replaced).map_or(0, |old| self.bytes_of(&old));
-            if full == Full::Limit && credit > 0 {
-                if let Ok(offset) = self.with_credit(credit, |owner| owner.allocate_beside(bytes)) {
-                    return Ok(offset);
-                }
+            if full == Full::Limit && credit > 0
+                && let Ok(offset) = self.with_credit(credit, |owner| owner.allocate_beside(bytes))
+            {
+                return Ok(offset);
             }
             // The key has one old value, so this succeeds once at most.
             if self.give_up_old_value(bytes, replaced) {
@@ -365,7 +365,7 @@ impl Owner {
 
     /// Delete the value that a key has until it gets a new one, which is now certain to follow. `link` opens the bucket again.
     fn take_out(&mut self, old: &Found, origin: Origin) {
-        let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(old.offset));
+        let key = SmallVec::<u8, 64>::from(self.key_at(old.offset));
         let event = if is_move(self.event()) { self.event() } else { 0 };
         self.with_event(event, |owner| owner.stage_delete(&key, Effect::Delete, origin, false));
         self.log.commit();

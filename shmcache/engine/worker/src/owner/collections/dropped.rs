@@ -105,10 +105,10 @@ impl Owner {
 
     #[inline]
     pub(super) fn note_loaded_root(&mut self, offset: Offset) {
-        if let Some(load) = &mut self.dropped.load {
-            if let Some(id) = rooted_at(&self.map, offset.0) {
-                load.revivals.note_root(id, self.map.stamp(offset));
-            }
+        if let Some(load) = &mut self.dropped.load
+            && let Some(id) = rooted_at(&self.map, offset.0)
+        {
+            load.revivals.note_root(id, self.map.stamp(offset));
         }
     }
 

@@ -150,10 +150,11 @@ impl Owner {
         if let Some(element) = target
             .element
             .filter(|_| kind == Kind::Hash && target.single.is_none() && route == Route::Group)
+            && !is_drafted
+            && !was_open
+            && self.overwrite_field((id, head), &key, element, &write)
         {
-            if !is_drafted && !was_open && self.overwrite_field((id, head), &key, element, &write) {
-                return Ok((true, true));
-            }
+            return Ok((true, true));
         }
         let outcome = self.change_trees((id, head), target, |change| {
             write.has_existed = change.has_existed;
@@ -229,10 +230,10 @@ impl Owner {
         };
         // A write fills its last word, so the start of the next item is written again.
         let (mut words, end) = (
-            smallvec::SmallVec::<[u8; 64]>::from_slice(new.value),
+            smallvec::SmallVec::<u8, 64>::from(new.value),
             value_at + new.value.len() as u64,
         );
-        words.extend_from_slice(self.map.slice(end, shm::layout::padded(end) - end));
+        words.extend_from_slice_copy(self.map.slice(end, shm::layout::padded(end) - end));
         let (name, element, single) = (new.name, Some(new), None);
         self.stage_element(key, Kind::Hash, Target { name, element, single }, write, 0);
         self.log.commit();
@@ -291,9 +292,9 @@ impl Owner {
     }
 
     /// Stage the record of the open group's write at this position. Its value is taken from the drafted tree.
-    pub(in crate::owner) fn stage_drafted_element(&mut self, at: usize, more: bool, buffer: &mut smallvec::SmallVec<[u8; 512]>) {
+    pub(in crate::owner) fn stage_drafted_element(&mut self, at: usize, more: bool, buffer: &mut smallvec::SmallVec<u8, 512>) {
         let writes = &self.collections.drafts.writes;
-        let (key, write) = (shm::parts::PartKey::from_slice(writes.key(at)), writes.writes[at].pending);
+        let (key, write) = (shm::parts::PartKey::from(writes.key(at)), writes.writes[at].pending);
         let (id, flags) = (id_in(&key), if more { FLAG_MORE } else { 0 });
         let (mut name, mut target) = (shm::parts::name_in(&key), None);
         let Some(Stamped { head, .. }) = self.stamped_head(id).filter(|_| write.effect == Effect::Set) else {
@@ -310,7 +311,7 @@ impl Owner {
         buffer.clear();
         self.with_trees(head, |trees| {
             trees.get(name, |element| {
-                buffer.extend_from_slice(element.value);
+                buffer.extend_from_slice_copy(element.value);
                 target = Some((element.deadline, element.is_chunk));
             })
         });

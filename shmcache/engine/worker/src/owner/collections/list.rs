@@ -20,7 +20,7 @@ pub enum End {
     Right,
 }
 
-type Elements<'a> = SmallVec<[&'a [u8]; 64]>;
+type Elements<'a> = SmallVec<&'a [u8], 64>;
 
 /// The position of a part, and what it is to have: kind and value, or nothing any more.
 type Change = (u64, Option<(Kind, Vec<u8>)>);
@@ -31,14 +31,14 @@ fn chunk_of(item: Item<'_>) -> Chunk<'_> {
 
 impl Owner {
     /// Elements of these ranks.
-    pub fn list_range(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub fn list_range(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> + use<'_> {
         let chunks = self.items(large).ranked(ranks.start);
         let elements = chunks.flat_map(move |(first, item)| chunk_of(item).elements().skip(ranks.start.saturating_sub(first)));
         elements.take(ranks.len())
     }
 
     /// All elements, from the last to the first.
-    pub fn list_backward(&self, large: &Large) -> impl Iterator<Item = &[u8]> {
+    pub fn list_backward(&self, large: &Large) -> impl Iterator<Item = &[u8]> + use<'_> {
         let chunks = self.items(large).before(self.length(large)).map(chunk_of);
         chunks.flat_map(|chunk| chunk.elements().collect::<Elements>().into_iter().rev())
     }
@@ -80,7 +80,7 @@ impl Owner {
             let chunk = chunk_of(item);
             let count = fitting(chunk.bytes(), elements, most_bytes);
             if count > 0 {
-                let mut pieces: SmallVec<[Chunk; 8]> = elements[..count].iter().map(|element| Chunk::One(element)).collect();
+                let mut pieces: SmallVec<Chunk, 8> = elements[..count].iter().map(|element| Chunk::One(element)).collect();
                 pieces.insert(0, chunk);
                 if end == End::Left {
                     pieces.reverse();
@@ -90,7 +90,7 @@ impl Owner {
                 rest = &elements[count..];
             }
         }
-        let new: SmallVec<[&[&[u8]]; 2]> = chunks(rest, most_bytes).collect();
+        let new: SmallVec<&[&[u8]], 2> = chunks(rest, most_bytes).collect();
         self.several(key, new.len() + outermost.is_some() as usize, |owner| {
             if let Some((position, kind, value)) = &outermost {
                 owner.put_chunk(&large, *position, *kind, value)?;
@@ -241,7 +241,7 @@ impl Owner {
                     number += (**element == value) as usize;
                     **element != value || !gone.contains(&(number - 1))
                 };
-                let kept: SmallVec<[Chunk; 64]> = elements.iter().filter(stays).map(|element| Chunk::One(element)).collect();
+                let kept: SmallVec<Chunk, 64> = elements.iter().filter(stays).map(|element| Chunk::One(element)).collect();
                 changes.push((position_of(item), (!kept.is_empty()).then(|| owned(join(&kept)))));
                 left -= goes;
             }
@@ -292,7 +292,7 @@ fn owned((kind, value): (Kind, Cow<[u8]>)) -> (Kind, Vec<u8>) {
 
 /// The part that has these elements after they were pushed one by one.
 fn join_in_order<'a>(elements: &[&'a [u8]], end: End) -> (Kind, Cow<'a, [u8]>) {
-    let mut pieces: SmallVec<[Chunk; 64]> = elements.iter().map(|element| Chunk::One(element)).collect();
+    let mut pieces: SmallVec<Chunk, 64> = elements.iter().map(|element| Chunk::One(element)).collect();
     if end == End::Left {
         pieces.reverse();
     }

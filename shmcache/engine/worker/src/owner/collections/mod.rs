@@ -38,7 +38,7 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 #[derive(Default)]
 pub struct Collection {
     /// Offsets of the roots: one, or two while a key gets another name.
-    roots: SmallVec<[u64; 2]>,
+    roots: SmallVec<u64, 2>,
     /// When an element's record came last, unix ms.
     fed_ms: u64,
     /// Stamp of the latest collection tombstone; 0 = none.
@@ -82,7 +82,7 @@ pub struct Collections {
     pub(super) garbage: tree::upkeep::Garbage,
     pub(super) drafts: tree::drafts::Drafts,
     /// The collections of the running changes. Making room for one can begin another.
-    changing: SmallVec<[CollectionId; 2]>,
+    changing: SmallVec<CollectionId, 2>,
     /// See `Owner::locate_head`.
     latest_head: tree::heads::LatestHead,
     /// It is kept between changes, for its buffers.
@@ -255,7 +255,7 @@ impl Owner {
     fn root_unlinked(&mut self, offset: Offset, frees_parts: bool) {
         let Some(id) = rooted_at(&self.map, offset.0) else { return };
         let known = self.collections.by_id.get_or_default(id);
-        known.roots.retain(|&mut root| root != offset.0);
+        known.roots.retain(|&root| root != offset.0);
         if !known.roots.is_empty() {
             return;
         }

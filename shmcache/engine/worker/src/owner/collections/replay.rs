@@ -74,10 +74,11 @@ impl Owner {
     /// element that is missing, and only concerns the tombstones in the index.
     pub(in crate::owner) fn replay_element(&mut self, record: &Record) -> Result<Option<bool>, ApplyError> {
         let id = id_in(record.key);
-        if let Some(stale) = self.collections.may_have_stale.then(|| self.find_head(id)).flatten() {
-            if self.is_void(stale.meta) && !self.is_changing(id) {
-                self.erase_stale_head(&stale);
-            }
+        if let Some(stale) = self.collections.may_have_stale.then(|| self.find_head(id)).flatten()
+            && self.is_void(stale.meta)
+            && !self.is_changing(id)
+        {
+            self.erase_stale_head(&stale);
         }
         loop {
             match self.apply_element(record, Route::Group) {

@@ -161,7 +161,7 @@ impl Pending {
 /// An entry's value.
 pub fn entry_value(fields: &[&[u8]]) -> Vec<u8> {
     let mut builder = Builder::with_room(fields.iter().map(|field| field.len() + 2).sum());
-    fields.chunks_exact(2).for_each(|pair| builder.pair(pair[0], pair[1]));
+    fields.as_chunks::<2>().0.iter().for_each(|pair| builder.pair(pair[0], pair[1]));
     builder.finish()
 }
 
@@ -367,7 +367,7 @@ impl Owner {
     }
 
     /// What is pending, by ranks.
-    pub fn pendings(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = Pending> + '_ {
+    pub fn pendings(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = Pending> + '_ + use<'_> {
         let items = self.items_in(large, 1).range(ranks);
         items.map(|item| Pending::of_value(StreamId::at_end_of(item.name), item.value))
     }

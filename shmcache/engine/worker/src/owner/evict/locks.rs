@@ -116,10 +116,10 @@ impl Owner {
     /// This entry is about to be freed, or to get another stamp.
     #[inline]
     pub(in crate::owner) fn forget_lock(&mut self, offset: Offset) {
-        if !self.evictor.locks.is_empty() {
-            if let Some(lock) = self.lock_at(offset) {
-                self.evictor.locks.table.remove(&lock);
-            }
+        if !self.evictor.locks.is_empty()
+            && let Some(lock) = self.lock_at(offset)
+        {
+            self.evictor.locks.table.remove(&lock);
         }
     }
 

@@ -256,7 +256,7 @@ impl Owner {
 
     /// Density needs the slab of each long entry for its size. A loop that does nothing else overlaps those cache misses.
     fn prefetch_sizes(&self, buckets: std::ops::Range<u64>) {
-        let mut long = smallvec::SmallVec::<[Offset; 128]>::new();
+        let mut long = smallvec::SmallVec::<Offset, 128>::new();
         for bucket in buckets.filter(|_| self.evictor.policy == Policy::AllKeysDensity) {
             let words = self.map.entries_in(self.index.span_of(bucket), |word| {
                 !word.offset().is_short() && !word.is_part()

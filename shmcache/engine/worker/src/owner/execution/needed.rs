@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 const PINNED_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub(in crate::owner) struct Needed {
-    keys: SmallVec<[SmallVec<[u8; 64]>; 2]>,
-    collections: SmallVec<[CollectionId; 4]>,
+    keys: SmallVec<SmallVec<u8, 64>, 2>,
+    collections: SmallVec<CollectionId, 4>,
 }
 
 impl Owner {
@@ -33,7 +33,7 @@ impl Owner {
 
     /// Do not evict this key before the command ends.
     pub fn keep(&mut self, key: &[u8]) {
-        self.execution.needed.keys.push(SmallVec::from_slice(key));
+        self.execution.needed.keys.push(SmallVec::from(key));
     }
 
     /// Do not evict this key during `work`.

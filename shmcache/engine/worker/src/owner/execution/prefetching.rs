@@ -27,7 +27,7 @@ impl Owner {
     /// These commands come next, PREFETCHED at most.
     #[inline]
     pub fn prefetch_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
-        let mut sets = SmallVec::<[(u64, usize); PREFETCHED]>::new();
+        let mut sets = SmallVec::<(u64, usize), PREFETCHED>::new();
         let hashes = commands.map(|head| match head[0] {
             // EVAL and FCALL have their first key behind the script and a number.
             [b'E', b'V', ..] | [b'F', b'C', ..] => self.index.hash(head[3]),
@@ -52,11 +52,11 @@ impl Owner {
             // Header, deadline and padding take up to three words.
             (offset.short_bytes()?.wrapping_sub(bytes as u64) >= 3 * WORD).then_some(offset)
         });
-        resized.collect::<SmallVec<[_; PREFETCHED]>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
+        resized.collect::<SmallVec<_, PREFETCHED>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
     }
 
     #[inline]
-    pub(in crate::owner) fn prefetch_hashes(&self, hashes: SmallVec<[u64; PREFETCHED]>) {
+    pub(in crate::owner) fn prefetch_hashes(&self, hashes: SmallVec<u64, PREFETCHED>) {
         self.index.prefetch_hashes(&self.map, &hashes);
         for &hash in &hashes {
             self.hints.prefetch(self.index.marks_of(hash));

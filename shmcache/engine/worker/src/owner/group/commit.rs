@@ -213,8 +213,7 @@ impl Owner {
                         self.stage_splice(key, &splice, offset, pending.origin, flags);
                     } else {
                         // The slice borrows the map only, but the method takes all of self: copy.
-                        let value =
-                            SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
+                        let value = SmallVec::<u8, 128>::from(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
                         self.stage_set(key, &value, offset, pending.origin, self.map.deadline(offset, meta), flags);
                     }
                 }

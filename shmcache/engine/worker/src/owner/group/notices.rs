@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 const SET: u8 = event("set");
 
 pub struct Notice {
-    key: SmallVec<[u8; 32]>,
+    key: SmallVec<u8, 32>,
     pub origin: Origin,
     effect: Effect,
     event: u8,

@@ -30,7 +30,7 @@ const COPIED_BYTES_MAX: u64 = 32 << 20;
 /// One without bytes changes only the TTL.
 pub struct Change {
     at: usize,
-    bytes: SmallVec<[u8; 16]>,
+    bytes: SmallVec<u8, 16>,
     deadline: u64,
     origin: Origin,
 }
@@ -238,7 +238,7 @@ impl Owner {
     }
 
     /// The linked entries whose key's latest write is a change, with that write.
-    fn changed_entries(&self, group: &Group) -> SmallVec<[(Found, Pending); 2]> {
+    fn changed_entries(&self, group: &Group) -> SmallVec<(Found, Pending), 2> {
         let changed = group.drafts.entries.keys().filter_map(|&offset| {
             let found = self.found_at(Offset(offset)).expect("an entry with a draft stays linked");
             let key = self.key_at(found.offset);

@@ -66,7 +66,7 @@ impl Owner {
 
         let mut index = Index::new(&map, buckets_in(&map));
         index.assume_committed(&map, &mut hints);
-        let mut mended = SmallVec::<[u64; 2]>::new();
+        let mut mended = SmallVec::<u64, 2>::new();
         for journal in [header::CHANGING_BUCKET, header::CLOSED_BUCKET] {
             let changing = map.load(journal).checked_sub(1).filter(|_| !recovery.clean);
             mended.extend(changing.filter(|bucket| !mended.contains(bucket) && index.repair(&mut map, &hints, *bucket)));

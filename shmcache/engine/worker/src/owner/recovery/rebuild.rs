@@ -105,7 +105,7 @@ impl Owner {
 
     /// Learn the entries of a bucket, and add them to `tally`.
     fn walk_bucket(&mut self, bucket: u64, tally: &mut Tally) -> Result<(), String> {
-        let mut words = SmallVec::<[IndexWord; 16]>::new();
+        let mut words = SmallVec::<IndexWord, 16>::new();
         self.each_word(bucket, |word| words.push(word))?;
         for word in words {
             if word.is_link() {
@@ -157,7 +157,7 @@ impl Owner {
             walk.tally.expires -= moved.expires;
             walk.tally.tombstones -= moved.tombstones;
             walk.tally.parts -= moved.parts;
-            let mut offsets = SmallVec::<[Offset; 16]>::new();
+            let mut offsets = SmallVec::<Offset, 16>::new();
             let last = self.index.state.buckets() - 1;
             self.index.for_each(&self.map, last, |_, word| offsets.push(word.offset()));
             for offset in offsets {

@@ -181,7 +181,7 @@ impl Owner {
 
     pub(in crate::owner) fn erase_version(&mut self, found: &Found, effect: Effect) {
         let (version, is_root) = (self.origin_of(found), self.is_large_root(found));
-        let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(found.offset));
+        let key = SmallVec::<u8, 64>::from(self.key_at(found.offset));
         // The deletion of a root needs a stamp above those of all its subkeys.
         let origin = if is_root {
             self.next_origin()

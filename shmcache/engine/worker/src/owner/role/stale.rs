@@ -235,7 +235,7 @@ impl Owner {
         }
     }
 
-    pub(super) fn words_where(&self, bucket: u64, scope: &[u8], wanted: impl Fn(Meta) -> bool) -> SmallVec<[IndexWord; 8]> {
+    pub(super) fn words_where(&self, bucket: u64, scope: &[u8], wanted: impl Fn(Meta) -> bool) -> SmallVec<IndexWord, 8> {
         let mut words = SmallVec::new();
         self.index.for_each(&self.map, bucket, |_, word| {
             let offset = word.offset();

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
 
-type Slots = SmallVec<[Slot; BRANCH_SLOTS_MAX + 4]>;
+type Slots = SmallVec<Slot, { BRANCH_SLOTS_MAX + 4 }>;
 
 /// Whether a subtree is the first and the last of its level.
 type Ends = (bool, bool);
@@ -201,7 +201,8 @@ impl Edit<'_> {
         }
         let mut slots = self.slots_of(node);
         slots.drain(replaced.clone());
-        slots.insert_many(replaced.start, self.journal.out.drain(mark..));
+        slots.insert_from_slice_copy(replaced.start, &self.journal.out[mark..]);
+        self.journal.out.truncate(mark);
         self.retire(node.at);
         self.add_branches(node.level, &slots, ends)
     }
