@@ -5,7 +5,7 @@ from itertools import count
 from typing import Any
 
 from .effects import Ask, Connect, Disconnect, Effect, Future, Lane, Peer, Run, Send
-from .messages import Message, T
+from .messages import Message
 
 
 class Context:
@@ -21,11 +21,11 @@ class Context:
     def unix_ms(self) -> int:
         return int((self.now + self.unix_lead_s) * 1000)
 
-    def ask(self, address: str, call: Message, kind: type[T]) -> Future[T]:
+    def ask[T](self, address: str, call: Message, kind: type[T]) -> Future[T]:
         self.emit(Ask(address, call, future := Future(kind)))
         return future
 
-    def run(self, work: Callable[[], T]) -> Future[T]:
+    def run[T](self, work: Callable[[], T]) -> Future[T]:
         self.emit(Run(work, future := Future[T]()))
         return future
 
@@ -50,7 +50,7 @@ class Remote:
         self.context.emit(Send(self.peer, lane, request_id := next(self.context.numbers), call))
         return request_id
 
-    def request(self, call: Message, kind: type[T]) -> Future[T]:
+    def request[T](self, call: Message, kind: type[T]) -> Future[T]:
         """For a call that its sender repeats now and then. It cancels the previous one of its name."""
         _, future = self._futures[call.CALL] = self.send(call), Future(kind)
         return future

@@ -17,3 +17,5 @@ def load_hypothesis_profile(config: pytest.Config) -> None:
         core.global_force_seed = run_seed()
     # Tests with `derandomize=True` keep their own fixed examples.
     config.addinivalue_line("filterwarnings", "ignore:The --hypothesis-seed.* option has no effect")
+    # Hypothesis cannot see its own reference, which `gc.freeze` hides.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")

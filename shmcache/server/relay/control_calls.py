@@ -8,7 +8,7 @@ from ...protocol.shown import shown
 from ...protocol.wire.membership import RelayReport
 from ...protocol.wire.needs import parse_ack
 from ...replication.effects import SaveLost
-from ...replication.messages import CALLS, Message, T, decode, encode
+from ...replication.messages import CALLS, Message, decode, encode
 from ...replication.receiving.link import Link
 from ...replication.relay import Relay
 from ...replication.verification import verify_calls
@@ -35,7 +35,7 @@ READING_CALLS = frozenset(
 _LOCAL_CALLS = frozenset({"replicate", "promote", "switchover", "need_replicas", "forget", "cluster"})
 
 
-def _decoded(kind: type[T], arguments: object) -> T:
+def _decoded[T](kind: type[T], arguments: object) -> T:
     if isinstance(found := decode(kind, arguments), Exception):
         raise ResponseError("PROTOCOL", str(found))
     return found
