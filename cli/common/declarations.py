@@ -28,5 +28,6 @@ CONTEXT = keyword("context", typer.Context, inspect.Parameter.empty)
 def declare(function: Callable[..., Any], parameters: Iterable[inspect.Parameter]) -> Callable[..., Any]:
     """Make Typer see these parameters, whatever the function's own are."""
     signature = function.__signature__ = inspect.Signature(list(parameters))  # type: ignore[attr-defined]
-    function.__annotations__ = {name: each.annotation for name, each in signature.parameters.items()}
+    # Typer's wrapper copies this attribute, but not `__annotations__`.
+    function.__annotate__ = lambda _: {name: each.annotation for name, each in signature.parameters.items()}
     return function

@@ -68,6 +68,16 @@ def handler(kind, *_):
     raised.append(kind)
     raise kind
 
+def repeat(call):
+    # In a function of its own, because in Python 3.14 a `try` does not cover this loop's jump back.
+    for count in itertools.count(1):
+        if raised:
+            break
+        call()
+        if count % 1000 == 0:
+            # Python may overlook a pending signal until the GIL is released.
+            time.sleep(0)
+
 random.seed(1)
 lost = {}
 for name, call in CALLS.items():
@@ -79,13 +89,7 @@ for name, call in CALLS.items():
         try:
             try:
                 signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00002, 0.0004))
-                for count in itertools.count(1):
-                    if raised:
-                        break
-                    call()
-                    if count % 1000 == 0:
-                        # Python may overlook a pending signal until the GIL is released.
-                        time.sleep(0)
+                repeat(call)
             finally:
                 signal.setitimer(signal.ITIMER_REAL, 0)
         except kind:

@@ -1,6 +1,7 @@
 """The ways in which programs read redis-py's PubSub. Each loop runs until "stop" comes."""
 
 import asyncio
+import inspect
 import contextlib
 import threading
 import time
@@ -34,7 +35,7 @@ class Loop(threading.Thread):
             self.seen.append(message["data"])
 
     def run(self) -> None:
-        if asyncio.iscoroutinefunction(self._way):
+        if inspect.iscoroutinefunction(self._way):
             return asyncio.run(self._run_async())
         with shmcache.connect(self.url, timeout=60) as client, client.pubsub(**self._options) as pubsub:
             pubsub.subscribe(**{CHANNEL: self.take if self._way == self.in_thread else None})

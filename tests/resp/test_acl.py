@@ -38,7 +38,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningInstanc
 
 
 def connect(instance: RunningInstance, user: str = "default", password: str = PASSWORD, **more: Any) -> redis.Redis:
-    return redis.Redis(port=instance.resp_port, username=user, password=password, decode_responses=True, retry=ONCE, **more)
+    return redis.Redis(port=instance.resp_port, username=user, password=password, decode_responses=True, retry=ONCE, **{"protocol": 2} | more)
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ REQUESTS = [
 @pytest.fixture(scope="module")
 def peer() -> Iterator[redis.Redis]:
     program = program_or_skip("redis-server")
-    with real_redis(program) as found, redis.Redis(port=found.port, decode_responses=True) as client:
+    with real_redis(program) as found, redis.Redis(port=found.port, decode_responses=True, protocol=2) as client:
         yield client
 
 

@@ -37,7 +37,7 @@ def test_xread_gives_the_last_entry(client: redis.Redis):
 
 
 def test_xread_waits_where_there_is_no_last_entry(instance: RunningInstance, client: redis.Redis):
-    with redis.Redis(port=instance.resp_port) as waiting:
+    with redis.Redis(port=instance.resp_port, protocol=2) as waiting:
         connection = waiting.connection_pool.get_connection()
         connection.send_command("XREAD", "BLOCK", 10_000, "STREAMS", "s", "+")
         while not client.info("clients")["blocked_clients"]:

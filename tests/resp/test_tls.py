@@ -20,6 +20,7 @@ from cryptography.x509.oid import NameOID
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 DAY = datetime.timedelta(days=1)
+SIGNS_CERTIFICATES = x509.KeyUsage(*[False] * 5, key_cert_sign=True, crl_sign=False, encipher_only=False, decipher_only=False)
 
 
 class Authority:
@@ -29,7 +30,7 @@ class Authority:
         self.folder, self._key = folder, ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self._number = 0
-        certificate = self._signed(self._name, self._key, x509.BasicConstraints(ca=True, path_length=None))
+        certificate = self._signed(self._name, self._key, x509.BasicConstraints(ca=True, path_length=None), SIGNS_CERTIFICATES)
         self.path = folder / f"{name}.pem"
         self.path.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
@@ -38,7 +39,9 @@ class Authority:
         self._number += 1
         builder = x509.CertificateBuilder().subject_name(name).issuer_name(self._name).public_key(key.public_key()).serial_number(self._number)
         builder = builder.not_valid_before(now - DAY).not_valid_after(now + DAY)
-        for extension in extensions:
+        own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        for extension in (own, issuer, *extensions):
             builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
         return builder.sign(self._key, hashes.SHA256())
 
