@@ -1,6 +1,5 @@
 """The package's annotations are true as far as mypy can tell, and a user's program gets real types."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -17,8 +16,6 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
 """They are only type-checked. `assert_type` pins a result, and `type: ignore` a mistake that mypy finds."""
 
-SENTINEL_CALL = re.compile(r"\b(?:Sentinel|sentinel\.master_for|sentinel\.slave_for)\(.*")
-"""redis-py has no annotations for them. `untyped_calls_exclude` would invalidate mypy's whole cache."""
 
 USERS_SETTINGS = """
 [mypy]
@@ -56,7 +53,7 @@ def program_of(page: Path) -> str:
     for block in code_blocks(page):
         if block.language == "python" and block.text not in files:
             program += "\n" * (block.line - program.count("\n")) + block.text
-    return SENTINEL_CALL.sub(r"\g<0>  # type: ignore[no-untyped-call]", program)
+    return program
 
 
 @pytest.mark.slow

@@ -67,6 +67,5 @@ def test_locks_are_renewed_and_refreshes_end(way):
         compute = "cache.get_or_compute('key', lambda: slow({}), ttl=0.1, stale=600, background=True)"
         assert request(compute.format(1)) == "1"
         time.sleep(0.15)
-        request(compute.format(2))
-        with shmcache.Cache(instance.url) as other:
-            assert other.get_or_compute("key", int, ttl=0.1, stale=600) == 2
+        assert request(compute.format(2)) == "1"
+        wait_until(lambda: request(compute.format(2)) == "2")

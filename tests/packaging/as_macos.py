@@ -46,7 +46,7 @@ def remove_linux():
             for name in filter(re.compile(names).fullmatch, dir(module)):
                 delattr(module, name)
     # `socket` has imported it, and it has chosen epoll.
-    del sys.modules["selectors"]
+    sys.modules.pop("selectors", None)
     sys.addaudithook(refuse_linux)
     # Before the package's own modules look at it.
     from importlib.machinery import ExtensionFileLoader

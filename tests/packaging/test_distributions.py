@@ -84,7 +84,8 @@ def test_wheel_works_without_rust(kind: str, request: pytest.FixtureRequest, tmp
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}{os.pathsep}{Path.home()}/.cargo/bin"
         run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", tmp_path, ".", cwd=ROOT, PATH=path)
         (wheel,) = tmp_path.glob("*.whl")
-    Environment(tmp_path, sys.executable).pip("install", "--only-binary=:all:", "--constraint", LOCK, wheel)
+    binaries = "--only-binary=:all:", "--no-binary=posix-ipc"
+    Environment(tmp_path, sys.executable).pip("install", *binaries, "--constraint", LOCK, wheel)
     bare = partial(run, cwd=tmp_path, PATH=str(tmp_path / "env/bin"), PYTHONPATH="")
     bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.traces.replay")
     bare("python", "-c", "import importlib.util as u; assert not u.find_spec('cli') and not u.find_spec('replication')")

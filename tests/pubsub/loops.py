@@ -1,8 +1,8 @@
 """The ways in which programs read redis-py's PubSub. Each loop runs until "stop" comes."""
 
 import asyncio
-import inspect
 import contextlib
+import inspect
 import threading
 import time
 from typing import Any
