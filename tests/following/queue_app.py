@@ -36,6 +36,11 @@ def work_for_rq(queue):
         def request_stop(self, *_):
             Worker.is_terminated = self._stop_requested = True
 
+        def unsubscribe(self):
+            # RQ tells its thread to stop only after waking it, and may then wait a minute for it.
+            self.pubsub_thread.stop(timeout=0)
+            super().unsubscribe()
+
     while not Worker.is_terminated:
         Worker([queue], connection=queue.connection).work(logging_level="ERROR", max_idle_time=1)
 
