@@ -16,6 +16,7 @@ from shmcache._engine import HAS_ASSERTIONS
 from tests.support import preloaded
 from tests.support.hypothesis_profile import load_hypothesis_profile
 from tests.support.programs import program_or_skip
+from tests.support.redis_timeouts import remove_default_timeout
 from tests.support.seeds import SEED_VARIABLE, run_seed
 from tests.support.tiers import LONG_VARIABLE
 
@@ -49,6 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ[LONG_VARIABLE] = "1"
         os.environ.setdefault(SEED_VARIABLE, str(random.randrange(1 << 30)))
     load_hypothesis_profile(config)
+    remove_default_timeout()
     preloaded.use_in_benchmarks()
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's `&`. Programs that are to hear Ctrl-C would inherit it.
