@@ -285,7 +285,7 @@ def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_re
             commands.getex("value", ex=99).incr("count")
         with private_growth(two) as growth:
             results = commands.execute()
-            assert growth() < 75 * MB
+            assert growth() < 30 * MB
         assert [*map(len, results[::2])] == [MB] * 600
         assert results[1::2] == [*range(1, 601)]
         client.rpush("queue", *[bytes(MB)] * 20)

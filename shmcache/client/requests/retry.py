@@ -135,7 +135,8 @@ def run_steps(
     except ShmcacheError as error:
         if not has_results:
             raise
-        return call.finish(runs, error)
+        # Its traceback refers to the results, which would then wait for the garbage collector.
+        return call.finish(runs, error.with_traceback(None))
     return call.finish(runs, None)
 
 

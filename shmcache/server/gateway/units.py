@@ -187,7 +187,7 @@ async def _pipeline(client: Connection, units: list[Unit], budget: _Budget) -> N
     try:
         results = await gateway.run(planner.steps(commands))
     except ShmcacheError as error:
-        results = [error] * len(units)
+        results = [error.with_traceback(None)] * len(units)
     budget.count_replies()
     for unit, result in zip(units, results, strict=True):
         unit.result = result
