@@ -76,7 +76,7 @@ FILL_SET = "for n = 1, 80000 do redis.call('SADD', KEYS[1], 'member' .. n) end"
 @pytest.mark.parametrize("workers", [1, 3])
 @pytest.mark.slow
 def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_changes_nothing(workers):
-    options = {"resp": "127.0.0.1:0", "resp_output": "4MB", "memory": "2GB"}
+    options = {"resp": "127.0.0.1:0", "resp_output": "4MB", "memory": "2GB", "script_time": 60_000}
     with running_instance(workers=workers, **options) as instance:
         client, numbers = redis.Redis(port=instance.resp_port, retry=None), range(1, 2_001)
         for n in numbers:
