@@ -58,9 +58,15 @@ def sentinel(kinds):
 
 def redis_cluster(kinds, value):
     """For each kind of port: all nodes, and whether they use TLS."""
-    for nodes, has_tls in kinds:
+
+    def are_listed(nodes, has_tls):
+        """A replica that has just started may be missing."""
         with redis.RedisCluster(*nodes[0], **_connection(has_tls)) as client:
-            assert sorted([node.host, node.port] for node in client.get_nodes()) == sorted(nodes)
+            return sorted([node.host, node.port] for node in client.get_nodes()) == sorted(nodes)
+
+    for nodes, has_tls in kinds:
+        wait_until(partial(are_listed, nodes, has_tls), WAIT_S, "all nodes")
+        with redis.RedisCluster(*nodes[0], **_connection(has_tls)) as client:
             assert client.mget_nonatomic(KEYS) == [value.encode()] * len(KEYS)
 
 
