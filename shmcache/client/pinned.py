@@ -27,14 +27,14 @@ class Pinnable(Protocol):
     def _use_reader(self) -> None: ...
 
 
-class PinnedClients[Client: Pinnable](Sets):
-    def __init__(self, client: Client, home_route: AnyRoute, layout: Layout, network: Network) -> None:
+class PinnedClients[C: Pinnable](Sets):
+    def __init__(self, client: C, home_route: AnyRoute, layout: Layout, network: Network) -> None:
         super().__init__(home_route, layout, network)
         self._template = client._pinned_to(home_route)
         """A copy, so that no reference cycle keeps the application's client alive."""
-        self._clients: dict[str, Client] = {}
+        self._clients: dict[str, C] = {}
 
-    def client(self, name: str) -> Client:
+    def client(self, name: str) -> C:
         """Raises ConfigError if the set's CURVE keys are missing."""
         route, client = self.route(name), self._clients.get(name)
         if client is None:
@@ -43,7 +43,7 @@ class PinnedClients[Client: Pinnable](Sets):
             client._use_reader()
         return client
 
-    def sole_client(self, args: Args) -> Client | None:
+    def sole_client(self, args: Args) -> C | None:
         """The pinned client that executes a plain command unchanged; None if there is none."""
         if concerns_all_sets(args):
             return None
@@ -57,7 +57,7 @@ class PinnedClients[Client: Pinnable](Sets):
         """As `Dispatcher.call`. A Detour that has sent something also names the pinned client."""
         if self._home_route.layout is not self.layout or args[0] in CURSOR_AT:
             raise Detour
-        client: Client | None
+        client: C | None
         if args[0] in SINGLE_KEY and len(args) > 1 and type(args[1]) in (str, bytes):
             client = self.client(self.layout.owners.by_slot[key_slot(args[1])])
         elif (client := self.sole_client(plain(args))) is None:

@@ -71,11 +71,11 @@ def depends_on_server(command: Command) -> bool:
     return is_critical(command) or _is_transient(command)
 
 
-def without_ack[Client: ClientCore](client: Client) -> Client:
+def without_ack[C: ClientCore](client: C) -> C:
     return client._without_ack() if client._options.ack or is_replicated(client) else client
 
 
-def client_for[Client: ClientCore](client: Client, commands: Sequence[Command]) -> Client:
+def client_for[C: ClientCore](client: C, commands: Sequence[Command]) -> C:
     """The client with the `ack` that these commands need."""
     if not commands or not (client._options.ack or is_replicated(client)):
         return client

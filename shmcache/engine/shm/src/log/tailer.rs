@@ -306,7 +306,7 @@ pub fn name_at(map: &SharedMap, place: u64) -> String {
 
 /// The places of the registered tailers of this name, which is shorter than a word.
 #[inline]
-pub(super) fn places_of<'a>(map: &'a SharedMap, name: &str) -> impl Iterator<Item = u64> + 'a + use<'a> {
+pub(super) fn places_of<'a>(map: &'a SharedMap, name: &str) -> impl Iterator<Item = u64> + use<'a> {
     let mut word = [0; size_of::<u64>()];
     word[..name.len()].copy_from_slice(name.as_bytes());
     // Tailers take the first free place and leave their names, so the first place without a name ends the search.

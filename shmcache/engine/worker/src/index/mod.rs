@@ -161,7 +161,7 @@ impl Index {
 
     /// A bucket and its overflow buckets.
     #[inline(always)]
-    pub fn chain<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Span> + 'a + use<'a> {
+    pub fn chain<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Span> + use<'a> {
         chain_from(map, self.span_of(bucket))
     }
 

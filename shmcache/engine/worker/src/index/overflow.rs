@@ -21,7 +21,7 @@ impl Index {
     }
 
     /// The overflow buckets of a chain.
-    pub fn overflow_buckets<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Offset> + 'a + use<'a> {
+    pub fn overflow_buckets<'a>(&self, map: &'a OwnerMap, bucket: u64) -> impl Iterator<Item = Offset> + use<'a> {
         self.chain(map, bucket).filter_map(|span| map.link_of(span))
     }
 

@@ -132,7 +132,7 @@ impl Owner {
         group: &'a [u8],
         consumer: &[u8],
         first: StreamId,
-    ) -> impl Iterator<Item = Pending> + 'a + use<'a> {
+    ) -> impl Iterator<Item = Pending> + use<'a> {
         let (owner, index) = self.pending_index(large, group);
         let ids = index.and_then(|index| index.by_consumer.get(consumer));
         let ids = ids.into_iter().flat_map(move |ids| ids.range(first..));

@@ -367,7 +367,7 @@ impl Owner {
     }
 
     /// What is pending, by ranks.
-    pub fn pendings(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = Pending> + '_ + use<'_> {
+    pub fn pendings(&self, large: &Large, ranks: Range<usize>) -> impl Iterator<Item = Pending> + use<'_> {
         let items = self.items_in(large, 1).range(ranks);
         items.map(|item| Pending::of_value(StreamId::at_end_of(item.name), item.value))
     }
