@@ -84,6 +84,34 @@ def test_a_large_shard_gets_huge_pages_and_still_returns_its_memory(regions):
     owner.close()
 
 
+def test_huge_pages_are_created_away_from_the_workers_core(regions):
+    allowed = os.sched_getaffinity(0)
+    if len(allowed) < 2 or not gives_huge_pages():
+        pytest.skip("it needs two cores and huge pages")
+    core, threads_before = min(allowed), set(os.listdir("/proc/self/task"))
+    with closing(regions.create(160 * MB)) as owner:
+        owner.enable_huge_pages()
+        [thread] = map(int, set(os.listdir("/proc/self/task")) - threads_before)
+
+        def avoids_the_core_during_growth():
+            owner.command("FLUSHALL")
+            owner.configure(memory_bytes=10 * MB)
+            settle(owner)
+            owner.configure(memory_bytes=160 * MB)
+            for key in range(1200):
+                owner.command("SET", key, bytes(100_000))
+                if os.sched_getaffinity(thread) == allowed - {core}:
+                    return True
+            return False
+
+        os.sched_setaffinity(0, {core})
+        try:
+            wait_until(avoids_the_core_during_growth, 60)
+        finally:
+            os.sched_setaffinity(0, allowed)
+        wait_until(lambda: os.sched_getaffinity(thread) == allowed, 60)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("largest", [30_000, 1_000_000])
 def test_a_full_cache_with_mixed_sizes_keeps_its_huge_pages(regions, largest):

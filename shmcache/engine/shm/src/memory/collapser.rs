@@ -119,7 +119,8 @@ impl Shared {
             requests.empty.remove(&extent);
             requests.running = Some(extent);
             drop(requests);
-            let failure = collapse(mapping, extent).err();
+            // A collapse can keep its core for milliseconds, and requests that are queued on that core would wait.
+            let failure = system::away_from_main_thread(|| collapse(mapping, extent)).err();
             backoff = failure
                 .as_ref()
                 .map_or(Duration::ZERO, |_| (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX));

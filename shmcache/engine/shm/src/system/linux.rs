@@ -4,7 +4,7 @@ use super::{page_bytes, Advice, Lock, Token};
 use crate::layout::PAGE_BYTES;
 use rustix::fs::FallocateFlags;
 use rustix::io::{retry_on_intr, Errno};
-use rustix::thread::{membarrier, MembarrierCommand};
+use rustix::thread::{membarrier, sched_getaffinity, sched_setaffinity, MembarrierCommand};
 use std::fs::OpenOptions;
 use std::io;
 use std::ops::Range;
@@ -116,4 +116,24 @@ pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) -> io::Resu
             _ => Err(io::Error::last_os_error()),
         }
     }
+}
+
+/// The core on which the main thread last ran, which is field 39 in proc_pid_stat(5).
+fn main_thread_core() -> Option<usize> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // Field 2 is the name of the process in brackets, and may contain spaces.
+    stat.rsplit_once(") ")?.1.split(' ').nth(39 - 3)?.parse().ok()
+}
+
+pub fn away_from_main_thread<T>(work: impl FnOnce() -> T) -> T {
+    let (Ok(allowed), Some(core)) = (sched_getaffinity(None), main_thread_core()) else {
+        return work();
+    };
+    let mut others = allowed;
+    others.unset(core);
+    // The kernel refuses an empty set, so a thread that has only this core stays on it.
+    let _ = sched_setaffinity(None, &others);
+    let result = work();
+    let _ = sched_setaffinity(None, &allowed);
+    result
 }

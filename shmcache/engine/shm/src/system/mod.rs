@@ -140,6 +140,14 @@ pub fn can_collapse() -> bool {
     page_bytes() == crate::layout::PAGE_BYTES && unsafe { advise(std::ptr::null_mut(), 0, Advice::Collapse) }.is_ok()
 }
 
+/// Run `work` in the calling thread, but not on the core that the main thread last used. It needs a second allowed core.
+pub fn away_from_main_thread<T>(work: impl FnOnce() -> T) -> T {
+    cfg_select! {
+        target_os = "linux" => linux::away_from_main_thread(work),
+        _ => work(),
+    }
+}
+
 /// This process' CPU time in user and in system mode.
 pub fn cpu_ms() -> [u64; 2] {
     // SAFETY: zeros are a valid `rusage`, and the call writes only into it.
