@@ -62,7 +62,7 @@ def test_clients_follow_a_planned_failover_without_errors_and_leave_a_dead_host(
             # No connection is closed: to its clients the host is silent.
             with stopped(dead.pid, *dead.child_pids()):
                 assert nodes.primary(other_than=dead) is successor
-                # redis-py 7 retries a command at the same address, so each connection may lose one.
+                # redis-py retries a command at the same address, so each connection may lose one.
                 wait_for_progress(errors_max=2)
                 address = redis_cli(survivor, "SENTINEL", "get-master-addr-by-name", "s0")
                 assert address == ["127.0.0.1", str(successor.resp_port)]

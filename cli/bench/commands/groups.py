@@ -54,7 +54,7 @@ def run(chosen: list[str], settings: Settings) -> list[Row]:
     if not wanted:
         return []
     if importlib.util.find_spec("redis") is None:
-        return [missing(", ".join(GROUPS), "", "redis-py is not installed (pip install 'redis[hiredis]<8')")]
+        return [missing(", ".join(GROUPS), "", "redis-py is not installed (pip install 'redis[hiredis]>=8')")]
     with contextlib.ExitStack() as running:
         tls = {}
         if any(

@@ -295,7 +295,7 @@ def resp(
     chosen, found, among = chosen_rows(rows, ROWS), [], []
     names = [OURS, *[EARLIER] * bool(against), *dict.fromkeys(chosen_rows(peers, _PEERS) if peers else ())]
     if importlib.util.find_spec("redis") is None:
-        raise typer.BadParameter("redis-py is not installed (pip install 'redis[hiredis]<8')")
+        raise typer.BadParameter("redis-py is not installed (pip install 'redis[hiredis]>=8')")
     options = {"listen": f"tcp://{HOST}:0"} if "router" in chosen else {}
     with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]), contextlib.ExitStack() as running:
         for name in names:

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final
 from .launcher import PeerMissing, Process, free_port, program
 
 _RUN_S_MAX: Final = 300
-_REQUIREMENTS: Final = {"redis": "'redis[hiredis]<8'"}
+_REQUIREMENTS: Final = {"redis": "'redis[hiredis]>=8'"}
 """As in the `bench` extra: another parser or other defaults would change the comparisons."""
 
 
