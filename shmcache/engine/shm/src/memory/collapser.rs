@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// After each extent, the next one that is in use waits for this multiple of the time that it took.
+/// After an extent that is in use, the next such extent waits for this multiple of the time that it took.
 const PAUSE_PER_WORK: u32 = 8;
 /// The pause after a failure. It doubles, because the kernel compacts memory for each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -124,7 +124,11 @@ impl Shared {
             backoff = failure
                 .as_ref()
                 .map_or(Duration::ZERO, |_| (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX));
-            (due, last) = (Instant::now() + backoff.max(began.elapsed() * PAUSE_PER_WORK), extent);
+            due = due.max(Instant::now() + backoff);
+            // Empty extents cause no pause. Otherwise a bulk load would postpone all conversions until its end.
+            if is_in_use {
+                (due, last) = (due.max(Instant::now() + began.elapsed() * PAUSE_PER_WORK), extent);
+            }
             requests = self.lock();
             requests.running = None;
             // EINVAL: huge pages are forbidden. Other causes pass.
