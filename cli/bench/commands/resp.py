@@ -30,7 +30,7 @@ from .port_rows import GENERATOR_BUSY_MAX
 from .router_rows import packet_of
 
 PACED_PER_S: Final = 4000
-STEAL_SHARE_MAX, PACED_TRIES = 0.01, 8
+STEAL_SHARE_MAX, PACED_TRIES = 0.01, 16
 """A paced round is repeated if the hypervisor took more of its time, because that alone decides the p99."""
 TEMPLATES: Final = 100
 FILL_PACKETS_MAX: Final = 500
