@@ -381,6 +381,26 @@ HIDDEN_EDITS = {
     "def total(taxes: Taxes | None): return taxes.vat()\n"
     "def rate(): return total(Taxes())",
 }
+# `Absent` stands for a name that is imported only for type checkers.
+HIDDEN_EDITS |= {
+    name: f"import typing\n{setup}\n@cache.memoize(ignore=['taxes'])\ndef total{head}: return taxes.vat()\n"
+    "def rate(): return total(Taxes())"
+    for name, (setup, head) in {
+        "an unknown result": ("", "(taxes: Taxes) -> Absent"),
+        "an unknown attribute": ("", "(taxes: Taxes) -> typing.Absent"),
+        "a union with an unknown class": ("", "(taxes: Taxes | Absent)"),
+        "an alias": ("type Alias = Taxes", "(taxes: Alias)"),
+        "a recursive alias with an unknown class": (
+            "type Alias = Taxes | list[Alias] | Absent",
+            "(taxes: Alias)",
+        ),
+        "a quoted alias": ("Alias = Taxes | None", "(taxes: 'Alias')"),
+        "a new type": ("Alias = typing.NewType('Alias', Taxes)", "(taxes: Alias)"),
+        "a bound": ("T = typing.TypeVar('T', bound='Taxes')", "(taxes: T)"),
+        "a quoted type parameter": ("", "[T: Taxes](taxes: 'T')"),
+        "constraints": ("", "[T: (Taxes, int)](taxes: T)"),
+    }.items()
+}
 
 
 @pytest.mark.parametrize("edit", HIDDEN_EDITS)
@@ -389,6 +409,19 @@ def test_a_method_counts_whose_class_only_an_annotation_names(project, local, ed
     for vat, loads in ((7, 1), (19, 2), (19, 2)):
         project.write(taxes=TAXES.replace("@", str(vat)))
         assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
+
+
+@pytest.mark.parametrize(
+    ("setup", "annotation", "argument"),
+    [("", "@", "'1'"), ("class Model(BaseModel): n: @", "Model", "{'n': '1'}")],
+)
+def test_the_annotations_of_a_validated_helper_count(project, local, setup, annotation, argument):
+    helper = f"{setup}\nDECORATOR\ndef helper(a: {annotation}): return repr(getattr(a, 'n', a))"
+    for kind, result, loads in (("int", "1", 1), ("float", "1.0", 2), ("float", "1.0", 2)):
+        source = helper.replace("@", kind).replace("DECORATOR", "@validate_call")
+        source = f"from pydantic import BaseModel, validate_call\n{source}"
+        project.write(prices=prices(source, f"helper({argument})"))
+        assert (project.start().rate(), local.stats()["loads"]) == (result, loads)
 
 
 def test_the_version_of_a_helper_counts(project, monkeypatch):

@@ -2,14 +2,23 @@
 
 import contextlib
 import re
+import sys
 import typing
-from collections.abc import Collection, Iterator, Sequence
+from annotationlib import Format, call_evaluate_function, get_annotations
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from types import FunctionType
-from typing import Any
+from typing import Any, Final
 
+from ..._engine import is_interrupt
 from .contents import methods_of, namespace_of, wrapped_by
 from .sources import Namespace, is_application
 from .watches import steps_of
+
+_LAZY_PARTS: Final[dict[type, tuple[str, ...]]] = {
+    typing.TypeAliasType: ("evaluate_value",),
+    typing.TypeVar: ("evaluate_bound", "evaluate_constraints"),
+}
 
 
 def _named(text: str, namespace: Namespace) -> Iterator[Any]:
@@ -18,22 +27,66 @@ def _named(text: str, namespace: Namespace) -> Iterator[Any]:
         yield variables.get(last)
 
 
+def _readings(read: Callable[[Format], Any]) -> list[Any]:
+    """The value of a lazy annotation. If it has none, the parts that can be evaluated, and its text."""
+    # A name may exist only for type checkers, and an annotation can be any expression.
+    with _without_errors():
+        return [read(Format.VALUE)]
+    found = []
+    for form in Format.FORWARDREF, Format.STRING:
+        with _without_errors():
+            found.append(read(form))
+    return found
+
+
+@contextlib.contextmanager
+def _without_errors() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if is_interrupt(error):
+            raise
+
+
+def _parts(annotation: Any, namespace: Namespace) -> Iterable[Any]:
+    """What a text names, what an alias or a type variable stands for, or the parts of a generic type."""
+    kind = type(annotation)
+    if kind is str:
+        return _named(annotation, namespace)
+    if kind is tuple:
+        return list(annotation)
+    if kind is typing.ForwardRef:
+        return [annotation.__forward_arg__]
+    if kind is typing.NewType:
+        return [annotation.__supertype__]
+    if lazy := _LAZY_PARTS.get(kind):
+        functions = filter(None, (getattr(annotation, name) for name in lazy))
+        return [part for one in functions for part in _readings(partial(call_evaluate_function, one))]
+    # `get_origin` would make a proxy, such as Django's `SimpleLazyObject`, load its object.
+    if kind.__module__ in ("typing", "types", "collections.abc"):
+        return [typing.get_origin(annotation), *typing.get_args(annotation)]
+    return ()
+
+
 def _classes_in(annotation: Any, namespace: Namespace) -> Iterator[type]:
-    text = annotation.__forward_arg__ if type(annotation) is typing.ForwardRef else annotation
-    if type(text) is str:
-        yield from (one for one in _named(text, namespace) if issubclass(type(one), type))
-    elif issubclass(type(annotation), type):
-        yield annotation
-    else:
-        for part in (typing.get_origin(annotation), *typing.get_args(annotation)):
-            yield from _classes_in(part, namespace) if part is not None else ()
+    pending, seen = [(annotation, namespace)], set()
+    for one, names in pending:
+        if id(one) in seen:
+            continue
+        seen.add(id(one))
+        if issubclass(type(one), type):
+            yield one
+            continue
+        # An alias may come from another module, in which its names are then defined.
+        if type(one) in _LAZY_PARTS and one.__module__ != "typing":
+            names = getattr(sys.modules.get(one.__module__), "__dict__", names)
+        pending += ((part, names) for part in _parts(one, names))
 
 
 def _annotated(owner: Any, namespace: Namespace) -> Iterator[type]:
-    # This evaluates the annotations, and a name may exist only for type checkers.
-    with contextlib.suppress(NameError, AttributeError, TypeError):
-        for name, annotation in list(owner.__annotations__.items()):
-            yield from _classes_in(annotation, namespace) if name != "return" else ()
+    found = _readings(lambda form: get_annotations(owner, format=form))
+    annotations = [annotation for each in found for name, annotation in each.items() if name != "return"]
+    return _classes_in((*annotations, getattr(owner, "__type_params__", ())), namespace)
 
 
 def annotated_methods(

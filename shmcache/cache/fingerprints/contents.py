@@ -141,6 +141,8 @@ class Describer:
     def __post_init__(self) -> None:
         self.definitions: list[FunctionType | type] = []
         """The application's functions and classes. Their texts do not cover what they refer to."""
+        self.decorated: list[FunctionType] = []
+        """The functions that a wrapper function calls. Such a wrapper may act on their annotations."""
         self.objects: list[object] = []
         """The objects that were not read."""
         self.opaque: list[object] = []
@@ -246,6 +248,8 @@ class Describer:
             return self.text(attributes["__wrapped__"]) + str(attributes.get(VERSION, ""))
         if is_mock(function):
             return self.text(attributes["mock"])
+        if type(wrapped := attributes.get("__wrapped__")) is FunctionType:
+            self.decorated.append(wrapped)
         name = f"{module_name(namespace.get('__name__'))}.{code.co_qualname}"
         if is_application(namespace, self.package):
             self.definitions.append(function)

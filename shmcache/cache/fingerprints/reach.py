@@ -146,6 +146,8 @@ class Reach:
                     self._add_function(definition)
                 else:
                     self._add_class(definition)
+            elif self._describer.decorated:
+                self._add_decorated(self._describer.decorated.pop())
             elif self._pending:
                 self._add_variable(*self._pending.pop())
             elif not self._is_input and self._add_annotated(queue[:count]):
@@ -155,6 +157,11 @@ class Reach:
                 self._inputs.pop()()
             else:
                 return
+
+    def _add_decorated(self, function: FunctionType) -> None:
+        """Its annotations count as code, because a decorator such as `validate_call` converts by them."""
+        if function.__annotate__ and is_application(function.__globals__, self._package):
+            self._parts.add(f"{function.__qualname__}:{self._describer.text(function.__annotate__)}")
 
     def _add_annotated(self, definitions: Sequence[Definition]) -> bool:
         """Add the methods whose classes only annotations name. False if none is new."""
