@@ -110,7 +110,11 @@ class Screen:
         """A long key of a memoized call keeps its function's name, and its last arguments if there is room."""
         if cell_len(name) <= width or (call := short_call(name)) == name:
             return self._fit(name, width, end=6)
-        return self._fit(call, width, end=max(0, min(6, width - cell_len(call.partition("(")[0] + "(..."))))
+        function = call.partition("(")[0]
+        if (room := width - cell_len(function + "(...")) >= 0 or cell_len(call) <= width:
+            return self._fit(call, width, end=max(0, min(6, room)))
+        # Long names often differ only at their end.
+        return self._fit(call if call.endswith("(*)") else function, width, end=width // 3)
 
     def _fit_command(self, head: str, command: str, width: int) -> str:
         word, _, rest = command.partition(" ")

@@ -12,6 +12,8 @@ from shmcache.cli.app import build
 from shmcache.cli.doctor import facts
 from shmcache.cli.doctor.checks import Check
 from shmcache.cli.doctor.instance_checks import check_cross_shard
+from shmcache.cli.stats.columns import print_columns
+from shmcache.cli.top.screen import Screen
 from shmcache.config import OPTIONS
 from shmcache.observation.functions import short_call
 from tests.support.words import in_process
@@ -51,12 +53,25 @@ def test_a_shortened_key_keeps_the_name_of_its_function(key: str, short: str) ->
     assert short_call(key) == short
 
 
+def test_long_names_of_functions_stay_distinct(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    function = "shop:billing_reports.monthly_revenue_by_customer_and_"
+    keys = [f"{function}{end}" for end in ("region(*)", "product(*)", "region.e7a08d6c4bc6(3,)")]
+    for width in 27, 34:
+        cells = {Screen(1)._fit_call(key, width) for key in keys}
+        assert [(len(cell), cell[:8]) for cell in cells] == [(width, "monthly_")] * 3
+    monkeypatch.setenv("COLUMNS", "46")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    print_columns([[key] for key in keys], "<", 0)
+    assert capsys.readouterr().out.split() == [short_call(key) for key in keys]
+
+
 def test_serve_shows_the_usual_options_first_and_each_option_once(capsys: Capture) -> None:
     text = in_process(capsys, "serve", "--help").stdout.decode()
     flags = re.findall(r"^  (--[\w-]+)", text, re.MULTILINE)
     assert {"--name", "--memory", "--policy", "--resp", "--data-dir", "--config"} <= set(flags[:12])
     assert sorted(flags) == sorted([*(option.flag for option in OPTIONS), "--config", "--help"])
     assert not re.search(r"\w-\n", text)
+    assert "--until TIME" in text
 
 
 def test_doctor_wraps_between_words_and_begins_with_the_problems(

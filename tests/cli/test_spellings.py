@@ -12,7 +12,7 @@ from shmcache.errors import ConfigError
 
 ROOT = typer.main.get_command(build())
 COMMANDS = dict(commands(ROOT))
-DURATIONS = [option for option in OPTIONS if option.unit in ("ms", "s") and option.name != "until"]
+DURATIONS = [option for option in OPTIONS if option.unit in ("ms", "s")]
 NUMBERS_OF_SECONDS = [
     (words, option)
     for words, command in COMMANDS.items()

@@ -121,7 +121,7 @@ def test_80_columns_keep_names_of_functions_and_causes():
     screen = Screen(1)
     screen.add(view(reading(0, [shard()]), after))
     text = "\n".join(line.text for line in screen.lines(80, 24))
-    for wanted in ("get_user_profil", "get_user_permis", "GET shop:app.price(*)", "FILL basket(3,)", "Connection refused"):
+    for wanted in ("get_user_profile", "get_user_...ssions", "GET shop:app.price(*)", "FILL basket(3,)", "Connection refused"):
         assert wanted in text
     screen.press("?")
     assert not any(line.text.endswith("...") for line in screen.lines(80, 24))
