@@ -49,7 +49,8 @@ def _parameter(option: Any) -> inspect.Parameter:
     if option.choices:
         text += f" One of {', '.join(option.choices)}."
     unit = f" {option.unit}" if option.unit and option.unit != "bytes" else ""
-    text += f" Default: {option.default_text}{unit}." if option.default_text and option.unit != "time" else ""
+    default = "none" if option.unit == "time" else f"{option.default_text}{unit}"
+    text += f" Default: {default}." if option.default_text else ""
     metavar = {"time": "TIME", "bytes": "SIZE", "ms": "DURATION", "s": "DURATION"}.get(option.unit) or {int: "N", tuple: "LIST"}.get(option.kind, "VALUE")
     declared = typer.Option(flags, metavar=metavar, help=text, show_default=False, rich_help_panel=option.group)
     return keyword(option.name, Annotated[kind, declared])
