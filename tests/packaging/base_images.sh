@@ -18,6 +18,7 @@ mkdir rust
 cat >rust/Containerfile <<'END'
 FROM localhost/python-base
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev
+ENV CARGO_HTTP_CAINFO=$PIP_CERT
 ENV PATH=/opt/rust/bin:$PATH CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16
 END
 podman build --network=host --pull=never -t rust-base rust

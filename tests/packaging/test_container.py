@@ -70,7 +70,9 @@ def doctor(sh: Shell, where: str = "exec cache") -> dict[str, dict[str, str]]:
 
 
 def test_the_image_is_small_and_whole(sh: Shell):
-    assert int(sh("podman image inspect --format '{{.Size}}' shmcache")) < 300e6
+    # The stand-in for the base has this host's Python, whose size varies.
+    image, base = map(int, sh("podman image inspect --format '{{.Size}}' shmcache python-base").split())
+    assert image - base < 200e6
     inside = "podman run --rm --entrypoint"
     sh(f"{inside} sh shmcache -c '! command -v cc'")
     sh(f"{inside} python shmcache -c 'import cryptography.fernet, numpy, obstore, redis, uvloop, zstandard'")
