@@ -4,6 +4,7 @@ cd "$1"
 unshare --mount debootstrap --variant=minbase --include=ca-certificates bookworm debian
 # Debian 12's own Python is too old. As in the official image, this one is in /usr/local.
 cp -aT "$2" debian/usr/local
+sed -i --follow-symlinks '1s:^#!.*python.*:#!/usr/local/bin/python3:' debian/usr/local/bin/pip
 # Trust what this host trusts: its package mirrors may have certificates of their own.
 certificates=/etc/ssl/certs/ca-certificates.crt
 cp $certificates debian$certificates
