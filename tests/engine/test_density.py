@@ -51,7 +51,8 @@ def read_through(owner: _engine.Owner, reader: _engine.Reader, keys: list[bytes]
 def test_a_loop_gets_half_of_the_optimal_hits(made, owner):
     """The best policy hits two thirds of a loop of 1.5 times the cache, and LRU nothing."""
     reader, loop = made.reader(), names("loop", CAPACITY * 3 // 2)
-    ratios = [read_through(owner, reader, loop) for _ in range(8)]
+    # With about one hash seed in a hundred, the policy needs more than five rounds to learn the loop.
+    ratios = [read_through(owner, reader, loop) for _ in range(12)]
     assert sum(ratios[-3:]) / 3 > 1 / 3
     assert owner.stats()["refaults"] > CAPACITY
 
