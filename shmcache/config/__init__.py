@@ -128,8 +128,13 @@ def _from_file(path: str) -> dict[str, Any]:
                 raise ConfigError(f"{table}.{written}: {_hint(name, _plain(table))} (from file {path})")
             if name in values:
                 raise ConfigError(f"{table}.{written}: this option is set twice (from file {path})")
-            values[name] = value
+            values[name] = _file_time(value) if option.unit == "time" else value
     return values
+
+
+def _file_time(value: object) -> object:
+    """An unquoted time means the same as a quoted one. Only a number too large for seconds is in milliseconds."""
+    return value if isinstance(value, int | float) and value >= 10**11 else str(value)
 
 
 def _plain(name: str) -> str:

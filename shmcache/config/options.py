@@ -315,7 +315,7 @@ class PersistenceConfig(Group):
     until: Moment = Field(
         default=0,
         ge=0,
-        description="With `--cold`: point-in-time recovery to this time (`2026-11-24T18:00:00Z`, or Unix seconds; an unquoted number in TOML is in milliseconds).",
+        description="With `--cold`: point-in-time recovery to this time (`2026-11-24T18:00:00Z`, or Unix seconds).",
         json_schema_extra={"unit": "time"},
     )
 

@@ -49,6 +49,17 @@ def test_durations_of_the_configuration_take_units_from_every_source(tmp_path):
             load({option.name: "5 weeks"}, environ={})
 
 
+@pytest.mark.parametrize(
+    "written",
+    ["1795543200", '"1795543200"', "1795543200.0", "1795543200000", "2026-11-24T19:00:00+01:00"],
+)
+def test_a_time_in_a_file_needs_no_quotes(tmp_path, written):
+    file = tmp_path / "shmcache.toml"
+    file.write_text(f"[persistence]\nuntil = {written}")
+    flag = load({"until": "2026-11-24T18:00:00Z"}, environ={})
+    assert load(config_file=str(file), environ={}).persistence.until == flag.persistence.until
+
+
 def test_a_duration_is_not_rounded_to_another_meaning():
     assert load({"ack_timeout": "1.005s"}, environ={}).replication.ack_timeout == 1_005
     # As 0, it would mean no timeout.
