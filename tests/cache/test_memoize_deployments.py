@@ -411,17 +411,42 @@ def test_a_method_counts_whose_class_only_an_annotation_names(project, local, ed
         assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
 
 
-@pytest.mark.parametrize(
-    ("setup", "annotation", "argument"),
-    [("", "@", "'1'"), ("class Model(BaseModel): n: @", "Model", "{'n': '1'}")],
-)
-def test_the_annotations_of_a_validated_helper_count(project, local, setup, annotation, argument):
-    helper = f"{setup}\nDECORATOR\ndef helper(a: {annotation}): return repr(getattr(a, 'n', a))"
+MODEL = "class Model(BaseModel): n: @"
+VALIDATED = {
+    "a class": ("", "@", "'1'"),
+    "a model": (MODEL, "Model", "{'n': '1'}"),
+    "a quoted model": (MODEL, "Annotated[Optional['Model'], 'some text']", "{'n': '1'}"),
+    "a quoted field": (f"{MODEL}\nclass Outer(BaseModel): n: 'Model'", "Outer", "{'n': {'n': '1'}}"),
+    "a quoted model in an alias": (f"{MODEL}\nAlias = Union['Model', None]", "Alias", "{'n': '1'}"),
+    "a validator": (
+        "def convert(n): return @(n)\nAmount = Annotated[str, AfterValidator(convert)]",
+        "Amount",
+        "'1'",
+    ),
+}
+VALIDATING = "from typing import *\nfrom pydantic import AfterValidator, BaseModel, validate_call\n"
+FUTURES = ["", "from __future__ import annotations\n"]
+
+
+@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
+@pytest.mark.parametrize("case", VALIDATED)
+def test_the_annotations_of_a_validated_helper_count(project, local, case, future):
+    setup, annotation, argument = VALIDATED[case]
+    helper = f"def helper(a: {annotation}):\n while hasattr(a, 'n'): a = a.n\n return repr(a)"
     for kind, result, loads in (("int", "1", 1), ("float", "1.0", 2), ("float", "1.0", 2)):
-        source = helper.replace("@", kind).replace("DECORATOR", "@validate_call")
-        source = f"from pydantic import BaseModel, validate_call\n{source}"
-        project.write(prices=prices(source, f"helper({argument})"))
+        source = f"{VALIDATING}{setup}\nDECORATOR\n{helper}".replace("@", kind)
+        source = source.replace("DECORATOR", "@validate_call")
+        project.write(prices=future + prices(source, f"helper({argument})"))
         assert (project.start().rate(), local.stats()["loads"]) == (result, loads)
+
+
+@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
+@pytest.mark.parametrize("annotation", ["Literal['train']", "Annotated[str, 'train']", "'no expression'"])
+def test_a_text_in_an_annotation_is_no_variable(project, local, annotation, future):
+    for size in (1, 2):
+        source = f"from typing import *\ntrain = {size}\nclass Job: step: {annotation}"
+        project.write(prices=future + prices(source, "Job.__name__"))
+        assert (project.start().rate(), local.stats()["loads"]) == ("Job", 1)
 
 
 def test_the_version_of_a_helper_counts(project, monkeypatch):

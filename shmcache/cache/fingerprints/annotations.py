@@ -1,5 +1,6 @@
-"""Finds the methods behind calls such as `self.taxes.vat()`, by the annotations of parameters and fields."""
+"""What annotations refer to: the names in quotes, and the methods behind calls such as `self.taxes.vat()`."""
 
+import ast
 import contextlib
 import re
 import sys
@@ -11,8 +12,9 @@ from types import FunctionType
 from typing import Any, Final
 
 from ..._engine import is_interrupt
+from .bytecode import Path
 from .contents import methods_of, namespace_of, wrapped_by
-from .sources import Namespace, is_application
+from .sources import PARSED_AS, Namespace, is_application, paths_in
 from .watches import steps_of
 
 _LAZY_PARTS: Final[dict[type, tuple[str, ...]]] = {
@@ -81,6 +83,42 @@ def _classes_in(annotation: Any, namespace: Namespace) -> Iterator[type]:
         if type(one) in _LAZY_PARTS and one.__module__ != "typing":
             names = getattr(sys.modules.get(one.__module__), "__dict__", names)
         pending += ((part, names) for part in _parts(one, names))
+
+
+def aliased_classes(value: object, namespace: Namespace) -> Iterator[type]:
+    """The classes in a type alias such as `Union["Card", "Cash"]`. Any other value has none."""
+    if not issubclass(type(value), type | str | tuple):
+        yield from _classes_in(value, namespace)
+
+
+def quoted_paths(node: ast.AST) -> Iterator[Path]:
+    """The variables that an annotation, or that of a field, names in quotes."""
+    inner: list[ast.expr] = []
+    match node:
+        case ast.Constant(value=str(text)):
+            with _without_errors():
+                inner = [ast.parse(text.strip(), PARSED_AS, "eval").body]
+            for parsed in inner:
+                yield from paths_in(parsed)
+        case ast.Subscript(value=ast.Name(id=name) | ast.Attribute(attr=name), slice=index):
+            inner = index.elts if isinstance(index, ast.Tuple) else [index]
+            # The other strings of these two are values, not types.
+            inner = inner[: {"Literal": 0, "Annotated": 1}.get(name)]
+        case ast.BinOp(left=left, right=right):
+            inner = [left, right]
+        case ast.AnnAssign(annotation=annotation):
+            inner = [annotation]
+    for part in inner:
+        yield from quoted_paths(part)
+
+
+def signature_paths(function: FunctionType) -> Iterator[Path]:
+    """The variables that a function's annotations name, also under `from __future__ import annotations`."""
+    texts = {}
+    with _without_errors():
+        texts = get_annotations(function, format=Format.STRING)
+    for text in texts.values():
+        yield from quoted_paths(ast.Constant(text))
 
 
 def _annotated(owner: Any, namespace: Namespace) -> Iterator[type]:
