@@ -418,6 +418,17 @@ VALIDATED = {
     "a quoted model": (MODEL, "Annotated[Optional['Model'], 'some text']", "{'n': '1'}"),
     "a quoted field": (f"{MODEL}\nclass Outer(BaseModel): n: 'Model'", "Outer", "{'n': {'n': '1'}}"),
     "a quoted model in an alias": (f"{MODEL}\nAlias = Union['Model', None]", "Alias", "{'n': '1'}"),
+    "a quoted alias": (f"{MODEL}\nAlias: TypeAlias = 'Model | None'", "Alias", "{'n': '1'}"),
+    "an alias in an alias": (
+        "Inner = Annotated[str, AfterValidator(lambda n: @(n))]\nAlias = Optional['Inner']",
+        "Alias",
+        "'1'",
+    ),
+    "a generic base": (
+        f"{MODEL}\nclass Page[T](BaseModel): n: T\nclass Models(Page[Model]): pass",
+        "Models",
+        "{'n': {'n': '1'}}",
+    ),
     "a validator": (
         "def convert(n): return @(n)\nAmount = Annotated[str, AfterValidator(convert)]",
         "Amount",
@@ -441,12 +452,64 @@ def test_the_annotations_of_a_validated_helper_count(project, local, case, futur
 
 
 @pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
-@pytest.mark.parametrize("annotation", ["Literal['train']", "Annotated[str, 'train']", "'no expression'"])
+@pytest.mark.parametrize(
+    "annotation",
+    ["Literal['train']", "Renamed['train']", "Step", "Annotated[str, 'train']", "'no expression'"],
+)
 def test_a_text_in_an_annotation_is_no_variable(project, local, annotation, future):
     for size in (1, 2):
-        source = f"from typing import *\ntrain = {size}\nclass Job: step: {annotation}"
+        source = (
+            "from typing import *\nfrom typing import Literal as Renamed\nStep = Literal['train'] | None\n"
+        )
+        source += f"train = {size}\nclass Job: step: {annotation}"
         project.write(prices=future + prices(source, "Job.__name__"))
         assert (project.start().rate(), local.stats()["loads"]) == ("Job", 1)
+
+
+ITEM = "class Item(BaseModel): n: int = VAT\ndef item():\n "
+MODEL_EDITS = {
+    "the field of a local model": ITEM + "class Local(BaseModel): item: Item\n return Local(item={}).item.n",
+    "a local helper": ITEM
+    + "@validate_call\n def get(a: int, item: Item): return item.n\n return get(1, {})",
+    "the keyword of a class": "class Item(BaseModel, str_to_upper=VAT == 19): n: str\n"
+    "def item(): return 19 if Item(n='a').n == 'A' else 7",
+}
+
+
+@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
+@pytest.mark.parametrize("edit", MODEL_EDITS)
+def test_an_edited_model_misses(project, local, edit, future):
+    for vat, loads in ((7, 1), (19, 2), (19, 2)):
+        source = VALIDATING + MODEL_EDITS[edit].replace("VAT", str(vat))
+        project.write(prices=future + prices(source, "item()"))
+        assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
+
+
+VALIDATED_PROGRAM = """
+import sys, time, shmcache
+from pydantic import BaseModel, validate_call
+STARTED = time.time()
+cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2])
+class Item(BaseModel):
+    n: int = {}
+    next: "Item | None" = None
+@cache.memoize
+@validate_call
+def rate(item: Item):
+    return item.n
+print(rate(dict()), cache.stats()["loads"])
+"""
+
+
+@pytest.mark.slow
+def test_processes_share_the_results_of_a_validated_function(tmp_path, instance, prefix):
+    """Its validator holds the address of the model, and all variables of the module."""
+    for vat, printed in ((7, "7 1\n"), (7, "7 0\n"), (19, "19 1\n")):
+        (tmp_path / "app.py").write_text(VALIDATED_PROGRAM.format(vat))
+        assert (
+            subprocess.check_output([sys.executable, tmp_path / "app.py", instance.url, prefix], text=True)
+            == printed
+        )
 
 
 def test_the_version_of_a_helper_counts(project, monkeypatch):

@@ -21,6 +21,9 @@ _LAZY_PARTS: Final[dict[type, tuple[str, ...]]] = {
     typing.TypeAliasType: ("evaluate_value",),
     typing.TypeVar: ("evaluate_bound", "evaluate_constraints"),
 }
+_TYPING_MODULES: Final = ("typing", "types", "collections.abc")
+_TYPE_ARGUMENTS: Final = {"Literal": 0, "Annotated": 1}
+"""How many of their arguments are types. A string in the others is a value."""
 
 
 def _named(text: str, namespace: Namespace) -> Iterator[Any]:
@@ -65,7 +68,7 @@ def _parts(annotation: Any, namespace: Namespace) -> Iterable[Any]:
         functions = filter(None, (getattr(annotation, name) for name in lazy))
         return [part for one in functions for part in _readings(partial(call_evaluate_function, one))]
     # `get_origin` would make a proxy, such as Django's `SimpleLazyObject`, load its object.
-    if kind.__module__ in ("typing", "types", "collections.abc"):
+    if kind.__module__ in _TYPING_MODULES:
         return [typing.get_origin(annotation), *typing.get_args(annotation)]
     return ()
 
@@ -85,14 +88,14 @@ def _classes_in(annotation: Any, namespace: Namespace) -> Iterator[type]:
         pending += ((part, names) for part in _parts(one, names))
 
 
-def aliased_classes(value: object, namespace: Namespace) -> Iterator[type]:
-    """The classes in a type alias such as `Union["Card", "Cash"]`. Any other value has none."""
-    if not issubclass(type(value), type | str | tuple):
-        yield from _classes_in(value, namespace)
+def _typing_name(node: ast.expr, namespace: Namespace) -> str:
+    """The name that `typing` has for an expression, even if it was imported under another one."""
+    name = getattr(node, "id", None) or getattr(node, "attr", "")
+    return next((known for known in _TYPE_ARGUMENTS if namespace.get(name) is vars(typing)[known]), name)
 
 
-def quoted_paths(node: ast.AST) -> Iterator[Path]:
-    """The variables that an annotation, or that of a field, names in quotes."""
+def quoted_paths(node: ast.AST, namespace: Namespace) -> Iterator[Path]:
+    """The variables that are named in quotes in an annotation, or in the statement of a field or an alias."""
     inner: list[ast.expr] = []
     match node:
         case ast.Constant(value=str(text)):
@@ -100,25 +103,34 @@ def quoted_paths(node: ast.AST) -> Iterator[Path]:
                 inner = [ast.parse(text.strip(), PARSED_AS, "eval").body]
             for parsed in inner:
                 yield from paths_in(parsed)
-        case ast.Subscript(value=ast.Name(id=name) | ast.Attribute(attr=name), slice=index):
+        case ast.Subscript(value=generic, slice=index):
             inner = index.elts if isinstance(index, ast.Tuple) else [index]
-            # The other strings of these two are values, not types.
-            inner = inner[: {"Literal": 0, "Annotated": 1}.get(name)]
+            inner = inner[: _TYPE_ARGUMENTS.get(_typing_name(generic, namespace))]
         case ast.BinOp(left=left, right=right):
             inner = [left, right]
-        case ast.AnnAssign(annotation=annotation):
-            inner = [annotation]
+        case ast.AnnAssign(annotation=annotation, value=value):
+            inner = [value if value and _typing_name(annotation, namespace) == "TypeAlias" else annotation]
+        case ast.TypeAlias(value=value):
+            inner = [value]
     for part in inner:
-        yield from quoted_paths(part)
+        yield from quoted_paths(part, namespace)
 
 
-def signature_paths(function: FunctionType) -> Iterator[Path]:
-    """The variables that a function's annotations name, also under `from __future__ import annotations`."""
-    texts = {}
+def alias_paths(value: object, namespace: Namespace) -> Iterator[Path]:
+    """The same for the value of a variable such as `Union["Card", "Cash"]`. Other values have none."""
+    if type(value).__module__ in _TYPING_MODULES:
+        count = _TYPE_ARGUMENTS.get(getattr(typing.get_origin(value), "__name__", ""))
+        for part in typing.get_args(value)[:count]:
+            if type(text := part.__forward_arg__ if type(part) is typing.ForwardRef else part) is str:
+                yield from quoted_paths(ast.Constant(text), namespace)
+            else:
+                yield from alias_paths(part, namespace)
+
+
+def annotation_texts(function: FunctionType) -> Iterable[str]:
     with _without_errors():
-        texts = get_annotations(function, format=Format.STRING)
-    for text in texts.values():
-        yield from quoted_paths(ast.Constant(text))
+        return get_annotations(function, format=Format.STRING).values()
+    return ()
 
 
 def _annotated(owner: Any, namespace: Namespace) -> Iterator[type]:

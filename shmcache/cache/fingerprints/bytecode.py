@@ -1,5 +1,7 @@
 """Facts about a code object. None of them depends on its file name, its line numbers or the hash seed."""
 
+import __future__
+
 import dis
 import hashlib
 import inspect
@@ -17,7 +19,7 @@ Path = tuple[str, ...]
 
 _MUTATORS: Final = frozenset({"append", "appendleft", "add", "extend", "update", "setdefault", "pop"})
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
-_GLOBAL_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME")
+_GLOBAL_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
 _VARIADIC: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@\s*([^\W\d]\w*(?:\.\w+)*)")
 
@@ -47,6 +49,8 @@ class Facts(NamedTuple):
     """Attributes below global variables that it assigns: `state.db.calls += 1`."""
     unpacked: frozenset[str]
     """Global variables that it passes as `**name`."""
+    annotations: frozenset[str]
+    """Those of nested functions and classes, if `from __future__ import annotations` has made them text."""
 
 
 def digest(data: str | bytes, size: int = 16) -> str:
@@ -138,6 +142,17 @@ def _query_paths(code: CodeType) -> set[Path]:
     return {path for name in names if (path := tuple(name.split(".")))[0] not in local}
 
 
+def _postponed_annotations(code: CodeType, instructions: list[dis.Instruction]) -> set[str]:
+    if not code.co_flags & __future__.annotations.compiler_flag:
+        return set()
+    if code.co_name == "__annotate__":
+        # It builds a dict of names and annotations.
+        constants = [one.argval for one in instructions if one.opname == "LOAD_CONST"]
+        return set([text for text in constants if type(text) is str][1::2])
+    stores = (text for text, table in pairwise(instructions) if table.argval == "__annotations__")
+    return {text.argval for text in stores if text.opname == "LOAD_CONST" and type(text.argval) is str}
+
+
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
 def facts_of(code: CodeType) -> Facts:
     instructions = [one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG"]
@@ -147,6 +162,7 @@ def facts_of(code: CodeType) -> Facts:
     consulted = {path[0] for path in paths}
     stored, tallied = set(_stored(instructions)), set(_tallied(instructions))
     assigned, unpacked = set[Path](), set[str]()
+    annotations = _postponed_annotations(code, instructions)
     words = {*code.co_names, *(value for value in code.co_consts if isinstance(value, str))}
     for at, instruction in enumerate(instructions):
         operation, name = instruction.opname, instruction.argval
@@ -174,6 +190,7 @@ def facts_of(code: CodeType) -> Facts:
         tallied |= nested.tallied
         assigned |= nested.assigned
         unpacked |= nested.unpacked
+        annotations |= nested.annotations
     counts = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags & _VARIADIC
     names = code.co_names, code.co_varnames, code.co_freevars
     text = repr((code.co_code, code.co_exceptiontable, counts, names, _constant(code.co_consts)))
@@ -191,4 +208,5 @@ def facts_of(code: CodeType) -> Facts:
         frozenset(tallied & stored),
         frozenset(assigned),
         frozenset(unpacked),
+        frozenset(annotations),
     )

@@ -7,6 +7,7 @@ of an application or framework: such a method may omit attributes or run a datab
 import copyreg
 import dataclasses
 import inspect
+import re
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from decimal import Decimal
@@ -35,6 +36,8 @@ VERSION: Final = "__shmcache_version__"
 """The attribute with the `version` of a memoized function. It counts for the function's callers."""
 _IMMUTABLE_TYPE_FLAG: Final = 1 << 8
 _TEXT_CHARACTERS_MAX: Final = 100
+_VALIDATORS: Final = frozenset({"pydantic.type_adapter", "pydantic_core._pydantic_core"})
+"""The modules of the objects that hold a Pydantic schema."""
 
 
 class _Opaque(Exception):
@@ -105,6 +108,12 @@ def _without_pandas_cache(state: Any) -> Any:
     return {key: item for key, item in state.items() if key != "_cache"} if type(state) is dict else state
 
 
+def _without_addresses(schema: dict[Any, Any]) -> dict[Any, Any]:
+    """Pydantic refers to a class by its name and its address, which differs in each process."""
+    references = (key for key in ("ref", "schema_ref") if "type" in schema and type(schema.get(key)) is str)
+    return schema | {key: re.sub(r":\d{7,}", "", schema[key]) for key in references}
+
+
 def reduced_without_cache(value: Any, protocol: int) -> Any:
     """What pickle would store for an object."""
     kind: type = type(value)
@@ -154,7 +163,7 @@ class Describer:
         self.modified: set[int] = set()
         """The addresses of captured objects that their function changes."""
         self._known: dict[int, tuple[object, str]] = {}
-        self._depth = self._holders = self._bytes = 0
+        self._depth = self._holders = self._validators = self._bytes = 0
 
     def text(self, value: Any) -> str:
         kind = type(value)
@@ -229,6 +238,9 @@ class Describer:
             return self._joined("enum", (kind, value._name_, value._value_))
         if str(kind.__module__).startswith("shmcache.cache."):
             return class_name(kind) if kind.__repr__ is object.__repr__ else repr(value)
+        if kind.__module__ == "pydantic._internal._namespace_utils":
+            # `validate_call` keeps all variables of the function's module here, to resolve annotations.
+            return class_name(kind)
         if not self.reads_objects:
             self.objects.append(value)
             return self._joined("object", (kind, wrapped_by(value)))
@@ -236,7 +248,8 @@ class Describer:
         if kind is list:
             return self._joined("list", value.copy())
         if kind is dict:
-            return self._joined("dict", (part for item in value.copy().items() for part in item))
+            items = (_without_addresses(value) if self._validators else value.copy()).items()
+            return self._joined("dict", (part for item in items for part in item))
         if kind is set:
             return f"set({','.join(sorted(map(self.text, value.copy())))})"
         return self._object(value, kind)
@@ -308,7 +321,9 @@ class Describer:
             or (self.opens_holders and is_application(namespace_of(kind), self.package))
         )
         definitions, was_truncated = len(self.definitions), self.is_truncated
+        is_validator = str(kind.__module__) in _VALIDATORS
         self._holders += not is_open
+        self._validators += is_validator
         try:
             state = self._joined("", self._state(value, kind))
         except Exception as error:
@@ -325,6 +340,7 @@ class Describer:
             state = "opaque"
         finally:
             self._holders -= not is_open
+            self._validators -= is_validator
         return self._joined(state, (kind, wrapped))
 
     def _state(self, value: Any, kind: type) -> list[Any]:

@@ -13,7 +13,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEFINITIONS_MAX
-from .annotations import aliased_classes, annotated_methods, quoted_paths, signature_paths
+from .annotations import alias_paths, annotated_methods, annotation_texts, quoted_paths
 from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
 from .django_state import SETTINGS_MODULE, is_settings, read_settings
@@ -162,8 +162,7 @@ class Reach:
         """Its annotations count as code, because a decorator such as `validate_call` converts by them."""
         if function.__annotate__ and is_application(function.__globals__, self._package):
             self._parts.add(f"{function.__qualname__}:{self._describer.text(function.__annotate__)}")
-            for path in signature_paths(function):
-                self._add_global(function.__globals__, path)
+            self._add_annotations(function.__globals__, annotation_texts(function))
 
     def _add_annotated(self, definitions: Sequence[Definition]) -> bool:
         """Add the methods whose classes only annotations name. False if none is new."""
@@ -195,6 +194,12 @@ class Reach:
             self._add_inputs(namespace, _label(namespace, name), source.index.inputs.get(name, []))
         for path in facts.paths:
             self._add_global(namespace, path, path[0] in facts.rebound | facts.modified)
+        self._add_annotations(namespace, facts.annotations)
+
+    def _add_annotations(self, namespace: Namespace, texts: Iterable[str]) -> None:
+        for text in sorted(texts):
+            for path in quoted_paths(ast.Constant(text), namespace):
+                self._add_global(namespace, path)
 
     def _add_class(self, kind: type) -> None:
         namespace, label = namespace_of(kind), self._describer.text(kind)
@@ -214,7 +219,7 @@ class Reach:
             if (key := (id(namespace), statement)) not in self._dumps:
                 self._dumps[key] = ast.dump(statement)
                 self.words.update(words_in(statement))
-                for path in (*paths_in(statement), *quoted_paths(statement)):
+                for path in (*paths_in(statement), *quoted_paths(statement, namespace)):
                     self._add_global(namespace, path)
             self._parts.add(f"{label}#{number}:{self._dumps[key]}")
 
@@ -236,7 +241,8 @@ class Reach:
         self._visited.add((id(namespace), path))
         self.places += steps_of(namespace, path)
         self.packages.add(_package(value))
-        self._parts.update(map(self._describer.text, aliased_classes(value, namespace)))
+        for quoted in alias_paths(value, namespace):
+            self._add_global(namespace, quoted)
         label = _label(namespace, name)
         if name == "__file__" and (file := file_of(namespace)):
             # The code may read files next to it, which differ from one directory to another.

@@ -105,6 +105,15 @@ def _statements(node: ast.AST) -> Iterator[ast.stmt]:
             yield from _statements(child)
 
 
+def _header(node: ast.ClassDef) -> Iterator[ast.stmt]:
+    """The generic bases and the keywords of `class Orders(Page[Order], strict=True)`, as fields."""
+    for base in node.bases:
+        if isinstance(base, ast.Subscript):
+            yield ast.AnnAssign(ast.Name("__base__", ast.Store()), base, simple=1)
+    for keyword in node.keywords:
+        yield ast.Assign([ast.Name(keyword.arg or "**", ast.Store())], keyword.value)
+
+
 def _root(node: ast.expr) -> str:
     while isinstance(node, ast.Attribute | ast.Subscript):
         node = node.value
@@ -156,7 +165,7 @@ class Index:
     imports: defaultdict[str, list[tuple[str, str]]] = field(default_factory=lambda: defaultdict(list))
     """For each `from module import name`: the module, with any leading dots, and the name there, or `*`."""
     classes: defaultdict[str, list[list[ast.stmt]]] = field(default_factory=lambda: defaultdict(list))
-    """By qualified name: the assignments in each definition of the class."""
+    """By qualified name: the assignments in each definition of the class, and its header."""
     variables: set[str] = field(default_factory=set)
     """Names in `global` statements. Their values change while the program runs."""
     contexts: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
@@ -235,7 +244,8 @@ class Index:
 
     def _add_class(self, node: ast.ClassDef, name: str) -> None:
         body = list(_statements(node))
-        self.classes[name].append([one for one in body if isinstance(one, ast.Assign | ast.AnnAssign)])
+        assignments = [one for one in body if isinstance(one, ast.Assign | ast.AnnAssign)]
+        self.classes[name].append([*assignments, *_header(node)])
         self.inputs[name] += [one for one in node.body if isinstance(one, _BLOCKS)]
         for nested in body:
             if isinstance(nested, ast.ClassDef):
