@@ -23,7 +23,7 @@ _LAZY_PARTS: Final[dict[type, tuple[str, ...]]] = {
 }
 _TYPING_MODULES: Final = ("typing", "types", "collections.abc")
 _TYPE_ARGUMENTS: Final = {"Literal": 0, "Annotated": 1}
-"""How many of their arguments are types. A string in the others is a value."""
+"""How many leading arguments of these forms are types. A string in a later argument is a plain value."""
 
 
 def _named(text: str, namespace: Namespace) -> Iterator[Any]:
@@ -117,7 +117,7 @@ def quoted_paths(node: ast.AST, namespace: Namespace) -> Iterator[Path]:
 
 
 def alias_paths(value: object, namespace: Namespace) -> Iterator[Path]:
-    """The same for the value of a variable such as `Union["Card", "Cash"]`. Other values have none."""
+    """The variables that an alias such as `Union["Card", "Cash"]` names in quotes. Other values name none."""
     if type(value).__module__ in _TYPING_MODULES:
         count = _TYPE_ARGUMENTS.get(getattr(typing.get_origin(value), "__name__", ""))
         for part in typing.get_args(value)[:count]:

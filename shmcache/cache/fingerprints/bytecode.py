@@ -50,7 +50,7 @@ class Facts(NamedTuple):
     unpacked: frozenset[str]
     """Global variables that it passes as `**name`."""
     annotations: frozenset[str]
-    """Those of nested functions and classes, if `from __future__ import annotations` has made them text."""
+    """The annotations of nested functions and classes, as text under `from __future__ import annotations`."""
 
 
 def digest(data: str | bytes, size: int = 16) -> str:
