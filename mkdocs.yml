@@ -74,7 +74,6 @@ nav:
       - reference/compatibility.md
       - Pub/sub: reference/pubsub.md
       - Cache details: reference/cache.md
-      - reference/releases.md
       - Options: reference/configuration.md
       - reference/kubernetes.md
       - reference/tested.md

@@ -98,7 +98,6 @@ class Copy:
     def __init__(self, logs: OwnLogs, pool: CopyPool, shard: int, call: GetSyncSlice | None = None) -> None:
         """A partial sync has the entries of some slots, and the log of all slots from an earlier position."""
         self._logs, self._pool, self.shard = logs, pool, shard
-        self.needs_whole_values = False
         self._options: dict[str, Any] = {"flushes": call.flushes, "slots": call.slots} if call else {}
         self._options["libraries"] = pool.libraries
         self._start, self.history = (call.position, call.history) if call else (None, None)
@@ -223,7 +222,7 @@ class Copy:
                 self._tailer = self._logs.tailer(self.shard, "copy", self._start)
                 self._stream = ShardStream(self._logs.reader, self.shard, self._tailer, **self._options)
             read = self._stream.read_log if is_log_only else self._stream.read
-            frame = read(size, self._logs.whole or self.needs_whole_values)
+            frame = read(size, self._logs.whole)
         except Busy:
             raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write or repair") from None
         except Overtaken:

@@ -68,7 +68,6 @@ class Followers:
             router=node.settings.announce,
             node=node.settings.node,
             backlog=node.backlog is not None,
-            coordinates=True,
             entries=tuple(node.logs.entries()),
             terms=node.state.terms or None,
             members=node.state.ancestry.members,

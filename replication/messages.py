@@ -94,7 +94,6 @@ class Hello(Message, call="hello"):
     data: Copy | None = None
     """If both sides have an ancestry, it decides instead of `epoch`."""
     release: U32 = OLDER
-    """Of the sender's oldest process."""
     libraries: Text | None = None
     """The digest of a replica's function libraries."""
 
@@ -117,15 +116,12 @@ class Welcome(Message):
     node: U32
     backlog: bool = False
     """It answers `GetBacklog`, and syncs single slots (siblings.py)."""
-    coordinates: bool = False
-    """Always sent as true, because a replica of 0.3 stores it in `Word.UPSTREAM_COORDINATES`."""
     entries: tuple[U64, ...] = ()
     terms: Terms | None = None
     members: Members = ()
     current_ms: U64 | None = None
     """See `Word.CURRENT_AS_OF_MS`."""
     release: U32 = OLDER
-    """Of the sender's oldest process."""
     seen: Seen | None = None
     """Of an active-active peer, for another one."""
     is_catching_up: bool | None = None
@@ -242,8 +238,6 @@ class Arrived(Message):
     """By shard of the primary: the stamp up to which all its writes are there."""
     current_as_of_ms: U64
     ends: dict[Shard, U64]
-    coordinates: bool = False
-    """As in `Welcome`."""
     is_spread: bool = False
     followed: Followed | None = None
     """Its positions in the primary's logs, if it follows the primary directly."""
@@ -335,12 +329,6 @@ class Announced(Message):
     replica: Text = ""
     other_ms: U64 = 0
     """From a replica of another primary: when its data were last current, by that one's clock."""
-
-
-class Fence(Message, call="fence"):
-    """The announcement of a release before the previous one. It is refused, and reported as a conflict."""
-
-    router: Text
 
 
 class NeedReplicas(Message, call="need_replicas"):

@@ -23,7 +23,6 @@ from shmcache.limits import (
     RELAY_IDLE_MS,
     REVIEW_MS,
 )
-from shmcache.protocol.releases import OLDER
 from shmcache.protocol.shm.replication import Word
 
 from . import events, messages
@@ -296,8 +295,6 @@ class Relay:
                 return roles.switchovers.on_confirm(call)
             case messages.Promoted():
                 roles.on_promoted(call)
-            case messages.Fence(router):
-                node.conflicts.check_release(router or "a former replica", OLDER, "a promoted replica")
             case messages.Announce():
                 return roles.announcer.on_announce(call)
             case _:

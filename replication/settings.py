@@ -29,5 +29,3 @@ class RelayOptions:
     lost_writes_folder: str
     ancestry: str = ""
     """The file `ancestry` as of the instance's start. Empty in a cluster, and without a data directory."""
-    slot_ranges: tuple[list[int], ...] = ()
-    """Unused. A relay of 0.3 cannot start without this field."""

@@ -17,16 +17,12 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
-SHORT_LAYOUT_VERSION: Final[int]
-"""Of the hints region of a shard that may have short headers."""
 TREE_LAYOUT_VERSION: Final[int]
 """Of the hints region of a shard that keeps large collections in trees, whatever its headers."""
 RECORDS_VERSION: Final[int]
 """What a receiver of log records declares that it can apply."""
 LOG_VERSION: Final[int]
-"""Of a log region that has records which version 1 (LAYOUT_VERSION) does not know; both are read."""
-LONG_NAMES_LOG_VERSION: Final[int]
-"""Of the log region of a shard that has had a field or member of over 65,522 bytes."""
+"""Of the log region. Earlier versions are read too."""
 FRAME_HEADER: Final[dict[str, int]]
 """The constants of `protocol/src/lines/header.rs`."""
 HUB_WIRE: Final[dict[str, int]]
@@ -43,7 +39,6 @@ MAX_KEY_BYTES: Final[int]
 MAX_VALUE_BYTES: Final[int]
 MAX_BATCH_COMMANDS: Final[int]
 MAX_TRANSACTION_COMMANDS: Final[int]
-MAX_DECISION_SHARDS: Final[int]
 """Only shards with lower numbers take part in transactions over several shards."""
 MIN_MEMORY_BYTES: Final[int]
 SHARE_MINIMUM_DIVISOR: Final[int]
@@ -580,7 +575,7 @@ class Line:
     """Position behind what the other side has taken: a frame that ends behind it was not seen, and when the line has ended never will be."""
 
     may_hold_leases: bool
-    """Whether closing it could end a lease. Always true with a worker of an earlier release, which does not say."""
+    """Whether closing it could end a lease."""
     def park_may_have_written(self, request: int) -> bool:
         """Whether the PARK frame with this request id may have written; to be asked after the line has ended."""
     waits_to_write: bool
@@ -894,12 +889,8 @@ class Lines:
     def admit_call(self, owner: Owner, message: list[Any]) -> bool:
         """Check a header as that of a batch, and refuse the message if that fails. CONTROL needs no primary lease."""
 
-    def hold(self, owner: Owner, message: list[Any], body: bytes | str, ack: tuple[int, int | None], needs_disk: bool) -> None:
-        """Answer a control call when the replicas and the disk have the whole log.
-
-        `body`: the payload, which an error replaces as for a write, or "count" for the number of acknowledgements.
-        """
-
+    def count_acks(self, owner: Owner, message: list[Any], ack: tuple[int, int | None]) -> None:
+        """Answer a control call with the number of replicas that have the whole log, once they suffice."""
     def set_disk_path(self, path: str) -> None:
         """Of the persistence region, which need not exist yet."""
     def limit_held(self, timeouts_ms: tuple[int, int], limit: int) -> None:
@@ -1013,6 +1004,7 @@ class Owner:
         """Format three empty shared memory objects (any size; they are resized) and own them.
 
         `capacity_bytes` (default 4 x memory_bytes, at least 64 MiB) bounds what `memory_bytes` can be changed to live; it is address space, not memory.
+        `short_headers=False` is for tests: until the next `attach`, the region is written as by layout 1.
         Raises `NoSpace`, `EngineError`.
         """
 
@@ -1053,9 +1045,6 @@ class Owner:
     @property
     def prepared(self) -> int:
         """Token of the prepared group; 0 = there is none."""
-    @property
-    def resolved(self) -> tuple[int, bool] | None:
-        """What the former owner had prepared: its token, and whether `attach` committed it."""
     def commit_prepared(self, shards: Sequence[int] = ()) -> None:
         """Make the prepared group real. Its decider does so for these other shards as well, which learn it by `Decisions`."""
     def abandon_prepared(self) -> None:
@@ -1093,8 +1082,6 @@ class Owner:
         """Have the next ticks lower the limit, evicting keys below `victim_bytes_max`. Unless forced, it stops at the memory in use."""
     def signal_shortage(self, eventfd: int) -> None:
         """Have ticks write to this descriptor each time the free memory halves, from 1/4 of the limit to 1/32."""
-    def use_short_headers(self) -> None:
-        """Change the regions to layout 2 for good. Server processes of earlier releases cannot use them afterwards."""
     def finish_sweep(self) -> None:
         """Finish the FLUSHALL, FLUSHDB or SWAPDB of a killed owner. `set_cluster` does that too, when the slots are known."""
     def set_caches(self, fd: int) -> None:
@@ -1209,9 +1196,9 @@ class Owner:
         """The largest stamp given or seen here."""
     def ticks_ms(self) -> list[int]:
         """For each mark, the earliest time of such an entry's last use (0: not known). Empty if the policy's marks tell no time."""
-    def collection_keys(self, ids: list[int], slots: list[int] | None, max_bytes: int) -> list[bytes | None] | None:
+    def collection_keys(self, ids: list[int], slots: list[int], max_bytes: int) -> list[bytes | None] | None:
         """The keys of these large collections, as many as fit. None during the walk after a start."""
-    def collection_size(self, id: int, slot: int | None) -> tuple[int, int] | None:
+    def collection_size(self, id: int, slot: int) -> tuple[int, int] | None:
         """Bytes and elements of a large collection."""
     def enable_huge_pages(self) -> None:
         """Start the thread that makes huge pages of a large shard. The process must not fork afterwards."""
@@ -1277,7 +1264,7 @@ def can_collapse() -> bool:
 def release_blocker(hints_fd: int) -> tuple[str, int, int] | None:
     """What keeps the shard's free memory from going back to the system, a pid (0: unknown), and for how many ms.
 
-    The reasons are "lookup", "older reader" and "no barrier".
+    The reasons are "lookup", "unlocked reader" and "no barrier".
     """
 
 def default_capacity_bytes(memory_bytes: int) -> int:

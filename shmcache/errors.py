@@ -53,8 +53,6 @@ import functools
 import sys
 from typing import Any, Final, Self
 
-from .compat.error_texts import reason_in
-
 # Values of an error's field `reason`, for codes that have several meanings (docs/internals/protocol.md).
 BAD_PAYLOAD: Final = "bad_payload"
 IN_MEMORY: Final = "in_memory"
@@ -137,7 +135,7 @@ class LayoutMismatch(ShmcacheError):
 
 
 class ReleaseMismatch(LayoutMismatch):
-    """A server is older than the previous release. The message names the remedy, usually a full restart."""
+    """A server is more than one release older or newer. The message names the remedy, usually a full restart."""
 
 
 class NoSpace(ShmcacheError):
@@ -396,19 +394,14 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
 }
 
 
-def _reason(code: str, message: str, fields: dict[str, Any] | None) -> str:
-    return (fields or {}).get("reason") or reason_in(code, message)
-
-
-def is_of_exited_worker(error: OutcomeUnknown) -> bool:
-    """Whether a worker has died with the request, which therefore cannot start any more."""
-    return (error.reason or reason_in("OUTCOMEUNKNOWN", str(error))) == WORKER_EXITED
+def _reason(fields: dict[str, Any] | None) -> str:
+    return (fields or {}).get("reason") or ""
 
 
 def from_reply(code: str, message: str, fields: dict[str, Any] | None = None) -> ResponseError:
     """The error of one failed command; an unknown code gives a plain `ResponseError`."""
     error = _BY_CODE.get(code, ResponseError)(code, message)
-    error.reason = _reason(code, message, fields)
+    error.reason = _reason(fields)
     return error
 
 
@@ -422,5 +415,5 @@ def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) 
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
     error = refusal(message)
     if isinstance(error, NotDurable | LimitExceeded | OutcomeUnknown):
-        error.reason = _reason(code, message, fields)
+        error.reason = _reason(fields)
     return error

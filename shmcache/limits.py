@@ -402,21 +402,15 @@ assert RESTART_DELAY_SERVED_S_MAX <= RESTART_DELAY_S_MAX
 assert TICK_MS_BUSY < TICK_MS_MAX < TICK_MS_QUIET
 
 # --- transactions over several shards ---------------------------------------------------------------
-TRANSACTION_LEASE_MS: Final = 200
-"""How long a shard is held for the decision of whoever carries out a transaction; then the first shard decides that there is none."""
 TRANSACTION_LOOK_MS: Final = 10
 """How often one of the other shards looks whether the first has decided."""
 TRANSACTION_HELD_S_MAX: Final = 5.0
 """A shard that has no decision by then, because the first shard's worker does not come back, takes it from that shard's log."""
-TRANSACTION_OUTCOMES_MAX: Final = 10_000
-"""Transactions whose end a worker remembers, for a question that is asked again."""
 TRANSACTION_ASIDE_MESSAGES_MAX: Final = 10_000
 """Messages that wait for a shard that is held; more are refused, for their senders to try again."""
 TRANSACTION_ASIDE_BYTES_MAX: Final = 64 * 1024 * 1024
-TRANSACTION_CALL_BYTES_MAX: Final = 4_096
-"""Of the calls that end what is held."""
 
-assert TRANSACTION_LOOK_MS < TRANSACTION_LEASE_MS < TRANSACTION_HELD_S_MAX * 1000
+assert TRANSACTION_LOOK_MS < TRANSACTION_HELD_S_MAX * 1000
 
 # --- replication ------------------------------------------------------------------------------------
 REPLICAS_MAX: Final = 32
@@ -1218,8 +1212,6 @@ PERMIT_TTL_S_MAX: Final = 600
 """The longest `hold_ms` that a worker takes."""
 LOCK_WAIT_MS: Final = 60_000
 """One wait for a lock or permit; a caller that waits longer asks again, and keeps its place."""
-CACHE_RECHECK_S: Final = 60.0
-"""After so long, a cache sends the names of its functions again to a server of 0.3.0, which has refused them."""
 CACHE_REPORT_S: Final = 0.25
 """Over TCP, a cache sends its hits, misses and loads this long after the first one that it has not sent."""
 CACHE_REPORT_TIMEOUT_S: Final = 1.0

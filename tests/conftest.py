@@ -106,7 +106,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         seen.add(function)
         is_named = any(word.startswith(function) for word in config.args)
         is_too_slow = item.get_closest_marker("slow") and not (is_named or config.getoption("--slow"))
-        is_long = item.get_closest_marker("long") or item.get_closest_marker("older_release")
+        is_long = item.get_closest_marker("long")
         is_for_release = item.get_closest_marker("release") and not config.getoption("--release")
         (left_out if is_too_slow or is_long or is_for_release else chosen).append(item)
     if left_out:

@@ -24,7 +24,7 @@ RUST = sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs"))
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 
 LAYERS = (
-    {"errors", "limits", "_checkout", "_engine", "text_files", "compat"},
+    {"errors", "limits", "_checkout", "_engine", "text_files"},
     {"protocol"},
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
@@ -37,8 +37,8 @@ LAYERS = (
 CONFIG = {"option_values"}
 """It belongs to `config`, but lies beside it: processes that only parse a size must not build all option models."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
-ENTRIES = {"__init__", "__main__", "child", "needs_release_0_4", "successor", "prefork", "layouts"}
-"""Modules beside the folders of the server: users and other releases start it by them."""
+ENTRIES = {"__init__", "__main__", "spawned", "successor", "prefork", "layouts"}
+"""Modules beside the folders of the server: users and supervisors start it by them."""
 EXCEPTIONS = {
     ("supervisor/resp_address.py", "gateway"): "it checks certificates and users before a gateway starts, with the gateway's own code",
 }

@@ -195,18 +195,18 @@ def forget(
 @with_access
 def upgrade(access: "Access") -> None:
     """Raise the cluster's log format to this release's. Older nodes cannot join afterwards."""
-    from shmcache._engine import LOG_VERSION
+    from shmcache.cluster.registry import FORMAT
 
     from .repairs import format_change
     from .survey import take_survey
 
     survey = take_survey(access)
     before = survey.current_registry().format
-    if (change := format_change(survey, LOG_VERSION)) is None:
+    if (change := format_change(survey, FORMAT)) is None:
         print(f"cluster {access.cluster} has format {before}; this release has no later one")
     else:
         access.apply(change)
-        print(f"cluster {access.cluster} now has format {LOG_VERSION}, raised from {before}")
+        print(f"cluster {access.cluster} now has format {FORMAT}, raised from {before}")
 
 
 def probe(

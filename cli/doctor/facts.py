@@ -174,6 +174,5 @@ def _layout_versions(region: str) -> tuple[int | None, int]:
             return int.from_bytes(header[8:12], "little") if header[:8].strip(b"\0") else None, own
         except _engine.EngineError:
             return None, own
-    without_trees = _engine.SHORT_LAYOUT_VERSION if info["has_short_headers"] else own
-    version = _engine.TREE_LAYOUT_VERSION if info["has_trees"] else without_trees
+    version = _engine.TREE_LAYOUT_VERSION if info["has_trees"] else own
     return version, version

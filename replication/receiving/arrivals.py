@@ -46,7 +46,6 @@ class Arrivals:
     def follow(self, welcome: Welcome, source: Positions) -> None:
         self.forget()
         self._source, self.is_chained = source, welcome.role == "replica"
-        self._region.store(Word.UPSTREAM_COORDINATES, 1)
         self._region.store(Word.UPSTREAM_IS_SPREAD, int(welcome.is_spread))
         # Of the primary, for writes are split by its shards: a replica will say how many these are.
         self._region.store(Word.UPSTREAM_SHARDS, 0 if self.is_chained else welcome.shards)
@@ -71,7 +70,7 @@ class Arrivals:
             raise ResponseError("ERR", "this instance is a primary: read its write logs instead")
         stamps = list(map(region.stamp, range(table.shards)))
         followed = None if self._source is None or self.is_chained else self._source.followed()
-        return Arrived(stamps, region.word(Word.CURRENT_AS_OF_MS), own_ends, True, table.is_spread, followed, history)
+        return Arrived(stamps, region.word(Word.CURRENT_AS_OF_MS), own_ends, table.is_spread, followed, history)
 
     def tick(self, upstream: Remote, now: float) -> None:
         """Ask, if the upstream is a replica and it is time; take over what it said when that is here, too."""

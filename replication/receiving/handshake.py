@@ -1,7 +1,6 @@
 """The calls that a link makes before it follows, and the choice between resuming and a sync."""
 
-from shmcache._engine import EngineError, needs_of
-from shmcache.compat.previous import records_version
+from shmcache._engine import RECORDS_VERSION, EngineError, needs_of
 from shmcache.errors import ReleaseMismatch
 from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
 from shmcache.protocol.shm.replication import INDIRECT, Identity
@@ -141,7 +140,7 @@ class Handshake:
             node=node.settings.node,
             host=node.settings.host,
             # A peer may not have the value that a patch was made for, so it gets whole values.
-            log=1 if state.merges else records_version(node.logs.snapshot.release),
+            log=1 if state.merges else RECORDS_VERSION,
             # The primary may not have read this node's record yet.
             read_replica=node.memory.node.is_read_replica,
             followed=None if state.merges else followed_directly(state.identity()),

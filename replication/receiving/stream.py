@@ -5,7 +5,6 @@ from itertools import chain, starmap
 
 from shmcache import limits
 from shmcache._engine import EngineError, log_subscriptions, pack_acks
-from shmcache.compat.previous import flags_heartbeats
 from shmcache.errors import ProtocolError
 
 from .. import frames
@@ -117,8 +116,6 @@ class Stream:
     def _subscribe(self, *, reconnects: bool = False) -> None:
         """Slices bring the log with them, so only heartbeats are needed of a shard that is being copied."""
         wanted = [shard.phase in ("following", "sweeping") for shard in self.shards]
-        if not flags_heartbeats(self.welcome.release):
-            wanted = [True] * len(wanted)
         if reconnects or wanted != self._subscribed:
             self._subscribed, self._has_resubscribed = wanted, reconnects or self._has_resubscribed
             prefixes = frozenset(chain.from_iterable(starmap(log_subscriptions, enumerate(wanted))))

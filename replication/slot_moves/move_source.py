@@ -5,8 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from shmcache._engine import RECORDS_VERSION, StreamFrame
-from shmcache.compat.previous import records_version
+from shmcache._engine import StreamFrame
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_QUEUE_BYTES_MAX, MOVE_READ_AHEAD_MS, MOVE_SILENCE_S, SLICE_BYTES
 from shmcache.protocol.shm.directory import SLOTS
@@ -26,10 +25,8 @@ from .move_job import Job
 class SlotCopy(Copy):
     """A copy of some slots of a shard. After the walk its slices continue with the log, up to `end`."""
 
-    def __init__(self, logs: OwnLogs, pool: CopyPool, shard: int, slots: bytes, release: int) -> None:
-        """`release`: of the target."""
+    def __init__(self, logs: OwnLogs, pool: CopyPool, shard: int, slots: bytes) -> None:
         super().__init__(logs, pool, shard)
-        self.needs_whole_values = records_version(release) < RECORDS_VERSION
         self._options = {"slots": slots, "filters_log": True}
         self.end: int | None = None
         """The log has no record of these slots beyond this position."""
@@ -120,13 +117,13 @@ class Export(Job):
             copy.close()
         self._copies = {}
 
-    def begin(self, release: int) -> MoveBegun:
+    def begin(self) -> MoveBegun:
         """Answers `move_begin`. Raises ResponseError."""
         logs = self._node.logs
         if self.is_running and not self._copies:
             mask, ranges = mask_of(self.orders.slots), slot_ranges(logs.snapshot.slots)
             self._copies = {
-                shard: SlotCopy(logs, self._node.pool, shard, self._slots, release)
+                shard: SlotCopy(logs, self._node.pool, shard, self._slots)
                 for shard in range(logs.shards)
                 if mask & int.from_bytes(slot_bitmap(ranges, shard), "little")
             }

@@ -118,7 +118,7 @@ class Mover:
             raise ResponseError("GONE", "the source has ended this attempt")
         if isinstance(call, BeginMove):
             check_release(call.release, "the move's target")
-            return job.begin(call.release)
+            return job.begin()
         if isinstance(call, GetMoveSlice):
             job.slice(call, caller)
             return None

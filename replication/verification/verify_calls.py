@@ -14,6 +14,6 @@ def answer(reader: Reader, shard: int, call: str, arguments: dict[str, Any]) -> 
     now_ms, keys_only = int(arguments["now_ms"]), bool(arguments.get("keys_only"))
     if call == "digests":
         digests = reader.slot_digests(shard, now_ms, keys_only)
-        return {"digests": digests, "keys_only": keys_only, "keys": reader.shard_info(shard)["keys"]}
+        return {"digests": digests, "keys": reader.shard_info(shard)["keys"]}
     found = reader.slot_entries(shard, arguments["slots"], now_ms, int(arguments["most"]), keys_only)
     return {"entries": [list(entry) for entry in found]}

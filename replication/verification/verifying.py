@@ -72,8 +72,7 @@ class Comparison:
 def compare(here: Side, there: Side, most: int, clients: tuple[contents.Execute, contents.Execute] | None = None) -> Comparison:
     """Names at most `most` keys. Raises ShmcacheError, EngineError.
 
-    `clients` run commands here and there. Without them, the stored subkeys of large collections are compared instead,
-    which needs this release on both sides: up to 0.3.0, their digests included stamps.
+    `clients` run commands here and there. Without them, the stored subkeys of large collections are compared instead.
     """
     differing: set[int] = set(range(SLOTS))
     # Subkeys that wait to be freed are no difference.

@@ -149,7 +149,6 @@ class Rules:
     has_jitter: bool = True
 
     def __setstate__(self, state: list[Any]) -> None:
-        """A pickle of an earlier release has fewer fields."""
         Rules.__init__(self, *state)
 
     def __getstate__(self) -> list[Any]:

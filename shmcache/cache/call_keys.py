@@ -212,7 +212,7 @@ class Speller:
         lazy: LazyArguments | None = None,
     ) -> None:
         """`package`: see `Describer`. `sentinels`: plain `object()`s by their variable names. `example`: a
-        key pattern for error messages. Without `lazy`, all of a model is in its key, as in earlier releases.
+        key pattern for error messages. Without `lazy`, all of a model is in its key.
         """
         self._lazy = lazy
         self.package, self._sentinels, self._example = package, sentinels or {}, example

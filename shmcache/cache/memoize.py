@@ -186,12 +186,7 @@ def _isolated_key(state: State, key: str) -> str:
 
 
 class Memo:
-    """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper.
-
-    The copied wrappers of earlier releases use `is_outdated`, `locate`, `source`, `accepted` and `miss`.
-    """
-
-    is_outdated = None
+    """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper."""
 
     def __init__(
         self,
@@ -350,10 +345,8 @@ class Memo:
 
     def _other_names(self, key: str, args: Any, kwargs: Any, *, with_equals: bool) -> list[bytes]:
         """The tags and keys to delete in addition to the call's own key."""
-        # The call's keys before it has changed its arguments, and in earlier releases.
+        # The call may have changed its arguments, and had another key before.
         keys = {key, self._lazy.former_keys.get(key, key)}
-        if self._lazy.has_models:
-            keys.add(self._locator_of(self._tracker.name, b"", mask=0, lazy=None)(*args, **kwargs)[0])
         plain_keys = set(map(self._closures_key, keys)) if self._plan.has_closures else set()
         if with_equals and self._plan.signature.key is None:
             plain_keys = self._plain_keys(keys, args, kwargs)

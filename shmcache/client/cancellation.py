@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from ..errors import OutcomeUnknown, Unavailable, is_of_exited_worker
+from ..errors import WORKER_EXITED, OutcomeUnknown, Unavailable
 from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_CLEANUP_EXIT_S, CLIENT_PUT_BACK_WAIT_S
 from ..protocol.commands import LOOK_FURTHER, READ_ONLY, SCRIPTED, TABLE, Args
 from ..protocol.waits import wait_ms
@@ -31,7 +31,7 @@ _Ends = dict[asyncio.Future[None], None]
 
 def may_still_start(error: Exception) -> bool:
     """Its request may be on its way over a broken connection, unless a router says that a worker had it."""
-    return type(error) is OutcomeUnknown and not is_of_exited_worker(error)
+    return type(error) is OutcomeUnknown and error.reason != WORKER_EXITED
 
 
 class WriteInbox(Inbox):

@@ -10,7 +10,7 @@ from ..protocol.wire.membership import PARTIAL_STAMP, Report, SetState, name_of
 
 
 def election_stamp(memory: Memory, stamp: int, rank: int, rivals: Iterable[Report]) -> int:
-    """The stamp that a node reports. It lowers its own, so earlier releases agree on the winner."""
+    """The stamp that a node reports. A node that should lose an election lowers its own."""
     if stamp <= PARTIAL_STAMP:
         return stamp
     state, name = memory.state, memory.node.name

@@ -12,7 +12,7 @@ from ..protocol.wire.moves import Moves
 from ..protocol.wire.slot_owners import SlotOwners
 
 FORMAT: Final = 2
-"""The write log format of a new cluster."""
+"""The newest format of a cluster that this release knows, and that of a new cluster."""
 
 
 def prefix_of(cluster: str) -> str:

@@ -138,12 +138,6 @@ class MemoryConfig(Group):
         description="Write log ring of each new shard. If not given, it is at most a quarter of the shard's memory, but at least 1 MB.",
         json_schema_extra={"unit": "bytes"},
     )
-    layout: int = Field(
-        default=2,
-        ge=1,
-        le=2,
-        description="Memory layout. With 1, clients of 0.1.0 can read strings from shared memory, and the data take more memory. A start converts data of layout 2.",
-    )
 
 
 class NetworkConfig(Group):

@@ -101,15 +101,11 @@ class Manifest:
     is_spread: bool = False
     """Of the slot table that the shards had."""
     purpose: Purpose = Purpose.BACKUP
-    """Stored outside the body, where earlier releases ignore it."""
+    """Stored outside the body. Up to 0.4.0, some purposes were stored as "cause"."""
 
     def dump(self) -> bytes:
         told = asdict(self)
-        # Earlier releases refuse a "purpose" that they do not know.
-        label = "cause" if self.purpose in (Purpose.REBASE, Purpose.MOVE) else "purpose"
-        outside = {} if told.pop("purpose") == Purpose.BACKUP else {label: self.purpose}
-        # An older release refuses what it does not know: not for nothing.
-        told = {name: value for name, value in told.items() if value or name not in ("libraries", "is_spread")}
+        outside = {"purpose": told.pop("purpose")}
         body = json.dumps(told, indent=1)
         return json.dumps({"format": FORMAT_VERSION, "crc32": zlib.crc32(body.encode()), "manifest": body} | outside).encode()
 

@@ -1,21 +1,22 @@
 """Which releases run together (docs/internals/releases.md).
 
-Programs, clients and stored data of every release keep working. A server process or a client works only with
-the servers of its own release and of the previous one. Of two releases, the newer one checks the other.
+Clients and servers work with the servers of their own release and of its two neighbours. All processes of one
+instance run the same release.
 """
 
 from typing import Final
 
 from ..errors import ReleaseMismatch
 
-RELEASE: Final = 4
-"""This release's number, which servers send to their peers: 4 for 0.4.x."""
-OLDEST_PEER: Final = 3
-OLDEST_SUPERVISOR: Final = 4
-"""Whose child this release can be: the other processes of 0.3 cannot read the trees of large collections."""
+RELEASE: Final = 5
+"""This release's number, which servers send to their peers: 5 for 0.5.x."""
+OLDEST_PEER: Final = RELEASE - 1
 OLDER: Final = 1
 """Stands for the releases before 0.3, which send no number."""
-TOO_OLD: Final = "runs a release that is too old for shmcache 0.4, which needs servers of 0.4 or 0.3"
+TOO_OLD: Final = (
+    f"runs a release that is too old for shmcache 0.{RELEASE}, "
+    f"which needs servers of 0.{RELEASE} or 0.{OLDEST_PEER}"
+)
 
 
 def full_restart(instance: str = "NAME") -> str:
@@ -26,9 +27,14 @@ def full_restart(instance: str = "NAME") -> str:
 
 
 def check_release(release: int, server: str, remedy: str = "") -> None:
-    """`release` is that of the server's oldest process. Raises ReleaseMismatch."""
+    """Raises ReleaseMismatch. `remedy` is for a server that is too old."""
     if release < OLDEST_PEER:
         raise ReleaseMismatch(f"{server} {TOO_OLD}. {remedy or full_restart()}")
+    if release > RELEASE + 1:
+        raise ReleaseMismatch(
+            f"{server} runs shmcache 0.{release}, which is too new for shmcache 0.{RELEASE}. "
+            "Upgrade the shmcache package that reports this error"
+        )
 
 
 def check_instance(instance: str, release: int) -> None:
@@ -38,6 +44,7 @@ def check_instance(instance: str, release: int) -> None:
 
 def check_supervisor(instance: str, release: int) -> None:
     """That a process of this release can be a part of the instance. Raises ReleaseMismatch."""
-    check_instance(instance, release)
-    if release < OLDEST_SUPERVISOR:
-        raise ReleaseMismatch(f"instance {instance!r} has another memory layout. {full_restart(instance)}")
+    if release != RELEASE:
+        raise ReleaseMismatch(
+            f"instance {instance!r} runs another release than the installed one. {full_restart(instance)}"
+        )

@@ -1,6 +1,6 @@
 """The server side of one instance: a folder for each process, and `common` for what they share.
 
-`run(config)` is a whole server in the foreground; `stop(instance)` ends one. `child` and `layouts` are for supervisors of other releases.
+`run(config)` is a whole server in the foreground; `stop(instance)` ends one. `spawned` and `layouts` are for rolling restarts.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -3,25 +3,21 @@
 `python -m shmcache.server.layouts` prints the numbers. A supervisor that ran before an upgrade of the package asks this way what its new children would be.
 """
 
-import contextlib
 import json
-import os
-import re
 import subprocess
 import sys
-from pathlib import Path
 from typing import Final
 
 from .. import _engine
-from ..errors import ConfigError, ShmcacheError
-from ..protocol.releases import OLDER, OLDEST_PEER, OLDEST_SUPERVISOR, RELEASE
-from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION, Directory
+from ..errors import ConfigError
+from ..protocol.releases import RELEASE
+from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION
 from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
 from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
 
-PROCESS_INTERFACE: Final = 3
-"""Another number where supervisor and processes of this release and the one before do not fit, whichever is older: another module path in
-`server/supervisor/processes.py`, another command line of `server/child.py`, a setting without which a process cannot start, another report or order.
+PROCESS_INTERFACE: Final = 4
+"""Raise it when a supervisor and the processes of a later package would not fit: another module path in `server/supervisor/processes.py`,
+another command line of `server/spawned.py`, a setting without which a process cannot start, another report or order.
 """
 _ASK_S_MAX: Final = 10.0
 
@@ -31,7 +27,7 @@ def layouts() -> dict[str, int]:
     return {
         "data": _engine.LAYOUT_VERSION,
         "entries": _engine.TREE_LAYOUT_VERSION,
-        "log": _engine.LONG_NAMES_LOG_VERSION,
+        "log": _engine.LOG_VERSION,
         "directory": DIRECTORY_LAYOUT_VERSION,
         "persistence": PERSISTENCE_LAYOUT_VERSION,
         "replication": REPLICATION_LAYOUT_VERSION,
@@ -49,8 +45,6 @@ def check_installed() -> None:
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         raise ConfigError(f"the currently installed package does not start: {error}") from None
     own = layouts()
-    if installed.get("release", OLDER) >= OLDEST_PEER:
-        del own["release"]
     changed = [f"{name} {own[name]} -> {installed.get(name, 'older')}" for name in own if installed.get(name) != own[name]]
     if changed:
         raise ConfigError(
@@ -59,17 +53,5 @@ def check_installed() -> None:
         )
 
 
-def _release_of_caller() -> int:
-    """Of the instance whose supervisor has started this process. Only a supervisor keeps a directory open."""
-    for path in Path(f"/proc/{os.getppid()}/fd").glob("*"):
-        with contextlib.suppress(OSError, ShmcacheError):
-            if re.fullmatch(r"/dev/shm/shmcache\..+\.directory( \(deleted\))?", os.readlink(path)):
-                with open(path, "rb") as file:
-                    return Directory("", file.fileno()).snapshot().release
-    return RELEASE
-
-
 if __name__ == "__main__":
-    # Every supervisor compares this field, and then refuses the rolling restart with the remedy.
-    refusal = {"directory": "a release that needs a full restart"} if _release_of_caller() < OLDEST_SUPERVISOR else {}
-    print(json.dumps(layouts() | refusal))
+    print(json.dumps(layouts()))

@@ -4,8 +4,6 @@ import importlib
 
 import pytest
 
-from shmcache.cache.arguments import Rules
-
 NAMES = {
     "aio": "Cache",
     "arguments": "Default Rules",
@@ -26,9 +24,3 @@ def test_stored_names_keep_their_module(short):
     """An alias is not enough: a fingerprint contains `__module__`, so stored results would miss."""
     module = importlib.import_module(f"shmcache.cache.{short}")
     assert {getattr(module, name).__module__ for name in NAMES[short].split()} == {module.__name__}
-
-
-def test_rules_that_an_earlier_release_has_pickled_have_all_fields():
-    rules = Rules.__new__(Rules)
-    rules.__setstate__([1000, 1000, 0, (), 30_000, None])
-    assert rules == Rules(1000, 1000, 0, (), 30_000)

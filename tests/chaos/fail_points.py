@@ -75,12 +75,17 @@ class FailPoints:
             self._end_old_ones(instance, 0.0)
             instance.wait_healed(record.shard, record.generation, 60)
 
-    def strike(self, instance: RunningInstance, shard: int, seconds: float) -> None:
-        """Let one worker's successor die at a point, within that time or by a kill; the next one is unarmed."""
+    def arm(self, instance: RunningInstance, shard: int):
+        """Replace one worker by one that dies at a point, and return its record. The next one is unarmed."""
         (self.folder / "armed").write_text(" ".join(self._points))
         generation = instance.kill_worker(shard)
         record = instance.wait_healed(shard, generation, 60).shards[shard]
         (self.folder / "armed").unlink()
+        return record
+
+    def strike(self, instance: RunningInstance, shard: int, seconds: float) -> None:
+        """Let one worker's successor die at a point, within that time or by a kill; the next one is unarmed."""
+        record = self.arm(instance, shard)
         until = time.monotonic() + seconds
         while (pid := instance.worker_pid(shard)) == record.owner_pid and time.monotonic() < until:
             time.sleep(0.005)

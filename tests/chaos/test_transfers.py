@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 import shmcache
-from shmcache.limits import TRANSACTION_LEASE_MS
 from tests.chaos import transfers
 from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints
 from tests.chaos.transfers import (
@@ -68,8 +67,6 @@ def attack(bank: Bank, seconds: float, pause_s: float, strike: Callable[[], obje
     wait_until(lambda: bank.counted(*movers)[DONE] > before + 20, 30, "transactions go on")
     bank.close()
     print("movers", bank.counted(*movers), "readers", bank.counted(*readers), "kills", bank.kills)
-    # What the last ones left is ended when its lease is.
-    time.sleep(TRANSACTION_LEASE_MS / 1000 * 2)
     assert total(bank.instance) == TOTAL
     assert bank.counted(*readers)[WRONG] == 0
 

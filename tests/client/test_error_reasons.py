@@ -1,4 +1,4 @@
-"""An error's field `reason` decides. Its message counts only if an older server sends no field."""
+"""An error's field `reason` decides, whatever its message says."""
 
 import msgpack
 import pytest
@@ -15,7 +15,7 @@ from shmcache.protocol.wire import codec
         ("ERR", "Function not found", NO_FUNCTION),
     ],
 )
-def test_the_field_comes_before_the_message(code, message, reason):
+def test_only_the_field_gives_the_reason(code, message, reason):
     def reasons(*error):
         payload = codec.encode_error(code, *error)
         (result,) = codec.decode_results(msgpack.packb([msgpack.unpackb(payload)]))
@@ -23,5 +23,4 @@ def test_the_field_comes_before_the_message(code, message, reason):
 
     assert reasons("other words", {"reason": reason}) == {reason}
     assert reasons(message, {"reason": "another"}) == {"another"}
-    assert reasons(message) == {reason}
-    assert reasons("other words") == {""}
+    assert reasons(message) == {""}

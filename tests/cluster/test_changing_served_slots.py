@@ -3,7 +3,6 @@
 import contextlib
 import os
 import signal
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -17,12 +16,10 @@ from shmcache.protocol.wire import control, frames
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from tests.cluster.test_foreign_keys import send
 from tests.support.instance import wait_until
-from tests.support.releases import EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
 from tests.support.signals import suspend
-from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
 LOW, HIGH = "{b}key", "{a}key"
@@ -118,33 +115,3 @@ def test_a_write_that_waits_for_room_is_checked_again(one, loss):
     )
     one.serve(ALL_SLOTS)
     assert send(one.node, ("EXISTS", LOW)) == [0]
-
-
-_OLD_CLIENT = """
-import sys
-import shmcache
-
-client = shmcache.connect(sys.argv[1], timeout=1)
-print(client.get(sys.argv[2]), flush=True)
-input()
-for call in (lambda: client.get(sys.argv[2]), client.dbsize, client.scan, client.flushall):
-    try:
-        print("returned", call())
-    except shmcache.errors.ShmcacheError:
-        print("failed")
-"""
-
-
-@pytest.mark.timeout(2 * BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(*EARLY_RELEASES))
-def test_an_attached_client_of_an_earlier_release_gets_errors(release, request, tmp_path):
-    python = release_python(release)
-    one = request.getfixturevalue("one")
-    command = [python, "-c", _OLD_CLIENT, one.node.url, HIGH]
-    pipe = subprocess.PIPE
-    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as client:
-        assert client.stdout.readline() == "None\n"
-        one.serve(ALL_SLOTS & ~MOVING)
-        ask_workers(one.node, "barrier", slots=bitmap_of(MOVING))
-        wait_until(lambda: one.node.snapshot().is_sharded, SETTLE_S, "the directory's switch")
-        assert client.communicate("\n")[0].split() == ["failed"] * 4

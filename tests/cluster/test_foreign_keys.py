@@ -1,7 +1,6 @@
 """A node of a cluster with several replica sets never answers for a key of another set."""
 
 import itertools
-import subprocess
 from types import SimpleNamespace
 
 import pytest
@@ -12,10 +11,8 @@ from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import read_patiently, wait_until
-from tests.support.releases import EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
-from tests.support.wheels import BUILD_S_MAX
 
 
 @pytest.fixture(scope="module")
@@ -24,12 +21,12 @@ def cluster(etcd):
         yield found
 
 
-def send(node, *commands, flags=frames.SCRIPTS, epoch=0):
+def send(node, *commands, flags=frames.SCRIPTS):
     """The results of one frame for the first shard. A client would take a foreign key to its own set."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.linger, socket.rcvtimeo = 0, SETTLE_S * 1000
         socket.connect(node.tcp)
-        socket.send_multipart([frames.pack_header(flags, 0, epoch, 1), codec.encode_commands(commands)])
+        socket.send_multipart([frames.pack_header(flags, 0, 0, 1), codec.encode_commands(commands)])
         header, payload = socket.recv_multipart()
     if frames.unpack_header(header).flags & frames.ERROR:
         raise codec.decode_error(payload)
@@ -177,73 +174,6 @@ def test_lock_free_readers_leave_foreign_keys_to_the_worker(node, keys):
     # The router answers such frames from shared memory if it can.
     results = send(node, ("GET", keys.own), ("GET", keys.foreign), flags=frames.READ_ONLY)
     assert kinds(results) == [b"1", WrongSet]
-
-
-def test_the_router_refuses_commands_on_all_keys_of_an_earlier_release(node, keys):
-    """Its requests have the directory's epoch, and no plan tag."""
-    epoch = node.snapshot().epoch
-    assert send(node, ("SET", keys.own, 1), epoch=epoch) == ["OK"]
-    for command in (("SCAN", 0), ("KEYS", "*"), ("DBSIZE",), ("RANDOMKEY",), ("FLUSHALL", "SWEEP")):
-        with pytest.raises(WrongSet, match="concerns all keys"):
-            send(node, command, epoch=epoch)
-    assert stored(node) == [keys.own]
-
-
-_OLD_CLIENT = """
-import sys
-import shmcache
-
-local, remote, own, own2, foreign = sys.argv[1:]
-
-
-def transaction(client):
-    return client.pipeline(transaction=True).set(own, 1).set(own2, 1).set(foreign, 1).execute()
-
-
-def show(call, *arguments):
-    try:
-        print("returned", call(*arguments))
-    except Exception as error:
-        print(type(error).__name__, error)
-
-
-show(lambda: shmcache.connect(local).get(foreign))
-client = shmcache.connect(remote, timeout=30)
-show(client.get, foreign)
-show(client.exists, foreign)
-show(client.mget, [own, own2, foreign])
-# In one shard: the first release sends each shard an MSET of its own.
-show(client.mset, {own: 1, foreign: 1})
-show(transaction, client)
-show(client.blpop, [foreign], 1)
-show(client.dbsize)
-show(client.scan)
-show(client.flushall)
-if hasattr(shmcache, "Cache"):
-    show(lambda: shmcache.Cache(remote).get(foreign))
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(2 * BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(*EARLY_RELEASES))
-def test_earlier_releases_get_an_error_and_no_miss(node, keys, release, tmp_path):
-    command = [
-        release_python(release),
-        "-c",
-        _OLD_CLIENT,
-        node.url,
-        node.tcp,
-        keys.own,
-        keys.own2,
-        keys.foreign,
-    ]
-    lines = subprocess.run(
-        command, cwd=tmp_path, capture_output=True, text=True, check=True
-    ).stdout.splitlines()
-    assert "layout version 3, this release needs 2: use the same release of shmcache" in lines[0]
-    assert {"belongs to another replica set" in line for line in lines[1:]} == {True}, lines
-    assert stored(node) == []
 
 
 @pytest.mark.slow

@@ -244,8 +244,8 @@ def test_without_a_failover_a_write_is_given_up_only_when_the_primary_would_refu
     [
         (A, SESSION, "never", {1: Unavailable}),
         (A, SESSION, "forgotten", {1: ResponseError}),
-        (A, (b"earlier",), "forgotten", {1: OutcomeUnknown}),
-        (PLAIN, (b"earlier",), "forgotten", {}),
+        (A, (b"plain",), "forgotten", {1: OutcomeUnknown}),
+        (PLAIN, (b"plain",), "forgotten", {1: OutcomeUnknown}),
     ],
 )
 def test_a_broken_connection_is_settled_in_terms_that_the_client_knows(primary, route, outcome, expected):

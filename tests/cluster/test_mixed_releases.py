@@ -1,9 +1,7 @@
-"""A cluster of the previous release is upgraded node by node, and works in each mixture.
-
-An older cluster needs a stop of all its nodes.
-"""
+"""A cluster of the previous release is upgraded node by node, and works in each mixture."""
 
 import random
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -14,7 +12,7 @@ from tests.replication import test_splices as splices
 from tests.replication.pairs import wait_equal
 from tests.support.collections import collections
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import LATEST, TOO_OLD, cases, output, release_python, served_by
+from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, memory_of, request_failover
 from tests.support.sharded import sharded_cluster
 from tests.support.wheels import BUILD_S_MAX
@@ -135,28 +133,47 @@ def test_compact_collections_move_while_they_change(etcd, release):
                     wait_equal(*nodes.running(), seconds=SETTLE_S)
 
 
-@pytest.mark.parametrize("release", cases(*TOO_OLD[2:]))
+WRITER = """
+import contextlib, itertools, select, sys, shmcache
+client = shmcache.connect(sys.argv[1], timeout=60, ack=1, ack_timeout=5)
+for number in itertools.count():
+    if select.select([sys.stdin], [], [], 0.002)[0]:
+        break
+    with contextlib.suppress(shmcache.ShmcacheError):
+        client.set(number, number)
+        print(number, flush=True)
+"""
+
+
+@pytest.mark.parametrize("release", cases(LATEST))
 @pytest.mark.timeout(BUILD_S_MAX)
-def test_a_node_joins_an_older_cluster_only_after_all_nodes_have_stopped(etcd, release):
-    old = release_python(release)
-    with sharded_cluster(etcd, ((1, 1), (1,)), starts=False, ephemeral=False, failover_after="4s") as cluster:
+def test_an_upgrade_in_either_order_loses_no_acknowledged_write(etcd, tmp_path, release):
+    """A client of the previous release writes throughout. The second set begins with its primary."""
+    old, printed = release_python(release), tmp_path / "acknowledged"
+    with sharded_cluster(
+        etcd, ((2, 1), (1, 1)), starts=False, ephemeral=False, failover_after="4s"
+    ) as cluster:
         for node in cluster.nodes.values():
             node.prefix = served_by(old)
         cluster.start()
         cluster.settle()
-        primary, standby = next(iter(cluster.sets.values())).settle()
-        program = (
-            "import shmcache, sys; shmcache.connect(sys.argv[1], timeout=60).mset({n: n for n in range(99)})"
-        )
-        output(old, program, primary.tcp)
-        assert standby.stop() == 0
-        standby.prefix = []
-        with pytest.raises(AssertionError, match="Stop all nodes of the cluster"):
-            standby.start()
-        for node in cluster.running():
-            assert node.stop() == 0
-            node.prefix = []
-        cluster.start()
-        cluster.settle()
-        with shmcache.connect(standby.tcp, timeout=SETTLE_S) as client:
-            assert client.mget(range(99)) == [b"%d" % number for number in range(99)]
+        first, second = (nodes.settle() for nodes in cluster.sets.values())
+        with (
+            printed.open("w") as output,
+            subprocess.Popen([old, "-P", "-c", WRITER, first[0].tcp], stdin=subprocess.PIPE, stdout=output),
+        ):
+
+            def await_writes():
+                count = len(printed.read_text().split())
+                wait_until(lambda: len(printed.read_text().split()) > count + 50, SETTLE_S, "more writes")
+
+            await_writes()
+            for node in (*reversed(first), *second):
+                assert node.stop() == 0
+                node.prefix = []
+                node.start()
+                cluster.settle()
+                await_writes()
+        acknowledged = printed.read_bytes().split()
+        with shmcache.connect(first[0].tcp, timeout=SETTLE_S) as client:
+            assert client.mget(acknowledged) == acknowledged

@@ -17,7 +17,6 @@ from tests.replication.pairs import wait_equal
 from tests.support import words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, wait_until
-from tests.support.releases import LATEST, output, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 from tests.support.signals import stopped
 from tests.support.stopped_sets import (
@@ -27,7 +26,6 @@ from tests.support.stopped_sets import (
     shorten_timeout,
     stored_state,
 )
-from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -149,21 +147,6 @@ def test_a_primary_that_stops_without_etcd_says_that_it_must_start_first():
         etcd.start()
         primary.start()
         assert execute(nodes.primary(), "INCR", "count") == 2
-
-
-@pytest.mark.timeout(BUILD_S_MAX)
-def test_the_latest_release_runs_with_the_record_after_a_rollback(etcd):
-    python = release_python(LATEST)
-    with set_with_aof(etcd) as nodes:
-        first, last = stop_in_turn(nodes)
-        for node in (last, first):
-            node.prefix = served_by(python)
-            node.start()
-        assert nodes.settle()[0] is last
-        program = "import shmcache, sys; print(shmcache.connect(sys.argv[1], timeout=60).incr('count'))"
-        assert [output(python, program, url) for url in (first.url, first.tcp)] == ["3\n", "4\n"]
-        state = stored_state(etcd, nodes)
-        assert not state.awaited
 
 
 def test_a_stopping_primary_waits_for_a_paused_node(etcd):

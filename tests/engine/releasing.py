@@ -21,7 +21,6 @@ class Shard:
         self.paths = [str(disk.folder / part) for part in ("data", "hints", "log")]
         self.regions = Regions(*(os.open(path, os.O_RDWR | os.O_CREAT) for path in self.paths))
         self.owner = self.regions.create(MEMORY_BYTES, log_bytes=4 * MIB, policy="allkeys-lru")
-        self.owner.use_short_headers()
 
     @property
     def released_bytes(self) -> int:

@@ -177,7 +177,6 @@ def test_the_first_full_sync_walks_no_buckets(source, writers):
 
 def test_a_load_returns_scattered_pages_and_its_reserved_index(source, writers):
     owner = writers(memory_bytes=LIMIT_BYTES).owner
-    owner.use_short_headers()
     owner.set_limit(4 * LIMIT_BYTES)
     owner.begin_load()
     owner.reserve(2 * KEYS)
@@ -195,7 +194,6 @@ def test_loaded_data_that_fit_are_not_evicted_for_partly_filled_slabs(writers):
     for size in range(keys):
         source.command("SET", f"key:{size}", bytes(size))
     owner = writers(memory_bytes=source.owner.memory[0] + (1 << 20), policy="allkeys-lru").owner
-    owner.use_short_headers()
     owner.begin_load()
     for records in frames(source):
         owner.apply(records, is_logged=False)

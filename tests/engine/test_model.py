@@ -242,7 +242,6 @@ class Comparison(RuleBasedStateMachine):
         keys = len(self.model.entries)
         del self.owner
         self.owner = self.regions.attach()
-        self.owner.use_short_headers()
         assert self.owner.recovery["clean"] == clean
         assert self.owner.recovery["keys"] >= len(self.live()) - (keys - len(self.model.entries))
 
@@ -250,7 +249,7 @@ class Comparison(RuleBasedStateMachine):
     def choose_layout(self, at_once: bool) -> None:
         """Otherwise the next owner changes to short headers, and small strings have both forms."""
         if at_once:
-            self.owner.use_short_headers()
+            self.new_owner(clean=True)
 
     @initialize(kinds=st.sets(st.sampled_from(_engine.BACKGROUND_WORK)))
     def hold_work(self, kinds: set[str]) -> None:

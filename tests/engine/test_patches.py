@@ -1,6 +1,5 @@
 """Records of strings that changed in part: they take effect on the value that they were made from, or not at all."""
 
-import mmap
 import random
 
 import pytest
@@ -10,7 +9,6 @@ from tests.engine.regions import execute, settle, walk
 from tests.engine.writers import Writer, Writers
 
 LONG = bytes(range(250)) * 20
-READS_AT = 1024 + 56
 """Where the log says what its first tailer knows (layout/mod.rs)."""
 
 
@@ -116,31 +114,11 @@ def test_one_of_several_writers_logs_whole_values(writers: Writers):
     assert one.command("GET", "k") == two.command("GET", "k") == b"from two" + LONG[8:]
 
 
-def test_while_a_tailer_of_before_reads_there_are_only_whole_values(writers: Writers):
-    """Its own changes, and those that come from another host."""
-    primary, replica = writers(), writers(replica=True)
-    for writer in (primary, replica):
-        with mmap.mmap(writer.regions.log, 4096) as page:
-            assert page[READS_AT] == _engine.RECORDS_VERSION
-            page[READS_AT] = 0
-    other = writers()
-    other.command("SET", "k", LONG)
-    other.command("APPEND", "k", "more")
-    replica.owner.apply(other.news())
-    primary.command("SET", "k", LONG)
-    primary.command("APPEND", "k", "more")
-    for writer in (primary, replica):
-        assert [(record.kind, record.value) for record in writer.records()] == [("set", LONG), ("set", LONG + b"more")]
-
-
-@pytest.mark.parametrize(("version", "kinds"), [(2, ["set"]), (3, ["changed", "changed"])])
-def test_a_group_has_patches_only_for_tailers_that_know_them(writers: Writers, version: int, kinds: list[str]):
+def test_a_group_has_patches(writers: Writers):
     writer = writers()
-    with mmap.mmap(writer.regions.log, 4096) as page:
-        page[READS_AT] = version
     writer.command("SET", "k", LONG)
     writer.command("BITFIELD", "k", "INCRBY", "u8", "#0", 1, "INCRBY", "u8", "#4000", 1)
-    assert [record.kind for record in writer.records()] == ["set", *kinds]
+    assert [record.kind for record in writer.records()] == ["set", "changed", "changed"]
 
 
 def test_a_change_for_which_there_is_no_room_beside_the_old_value(writers: Writers):

@@ -135,17 +135,6 @@ def test_the_next_owner_knows_the_holes_and_returns_what_was_left(regions):
     assert_holds(regions, owner, {b"key": b"value"})
 
 
-def test_layout_1_gets_no_holes(regions):
-    """A worker of an earlier release would write into them."""
-    owner = regions.create(16 * MB, short_headers=False)
-    scatter(owner, 100, [100_000], 10)
-    before = blocks(regions)
-    owner.configure(memory_bytes=2 * MB)
-    settle(owner)
-    stats = owner.stats()
-    assert blocks(regions) == before and stats["release_blocked"] == 1 and stats["releasable_bytes"] > 7 * MB
-
-
 def test_a_value_that_cannot_fit_is_refused_at_once_in_a_heap_with_holes(regions):
     owner = regions.create(64 * MB, policy="allkeys-lru")
     kept = scatter(owner, 12_000, [2000], 4)

@@ -22,7 +22,7 @@ def made() -> Iterator[Regions]:
         yield one
 
 
-VERSIONS = [1, _engine.TREE_LAYOUT_VERSION, 1]
+VERSIONS = [1, _engine.TREE_LAYOUT_VERSION, _engine.LOG_VERSION]
 
 
 def versions(one: Regions) -> list[int]:
@@ -53,20 +53,17 @@ def test_every_size_near_a_boundary(writers: Writers, made: Regions):
 
 
 def test_a_shard_changes_its_layout_once(made: Regions):
-    """Only the hints have a later version, also after they were overwritten. Short headers stay on."""
+    """The hints have their version also after they were overwritten. Short headers stay on."""
     owner = made.create(short_headers=False)
     owner.command("SET", "long", "value")
     del owner
     owner = made.attach()
-    assert versions(made) == VERSIONS
-    owner.use_short_headers()
     owner.command("SET", "short", "value")
     assert versions(made) == VERSIONS
     digest = owner.digest()
     del owner
     os.pwrite(made.hints, bytes(16), 0)
     owner = made.attach()
-    owner.use_short_headers()
     assert (versions(made), owner.digest()) == (VERSIONS, digest)
     assert owner.command("MEMORY", "USAGE", "long") - owner.command("MEMORY", "USAGE", "short") == 8
     assert made.reader().mget(["long", "short"]) == [b"value"] * 2

@@ -1,16 +1,11 @@
-"""Each earlier release, built from git, beside this one: its programs, clients and data keep working.
+"""The previous release, built from git, beside this one: its clients and servers work with ours."""
 
-Only the servers of the previous release run beside ours. `test_older_servers.py` has the others.
-"""
-
-import json
 import os
 import random
 import sys
 import time
 from pathlib import Path
 
-import psutil
 import pytest
 import redis
 
@@ -18,16 +13,15 @@ import shmcache
 from shmcache.limits import ARCHIVE_OWNER_RENEW_S
 from shmcache.persistence.archive import Archive
 from shmcache.persistence.archive_owner import Ownership, Right
-from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.persistence.test_archive_owner import archived
 from tests.replication import test_splices as splices
-from tests.replication.pairs import digests, primary, replica, wait_equal
+from tests.replication.pairs import primary, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_libraries import text as library
 from tests.replication.test_libraries import wait_names
 from tests.replication.test_returning_peers import connect, peers, power_off, settle
-from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
-from tests.support.releases import LATEST, cases, output, release_python, served_by
+from tests.support.instance import running_instance, wait_until
+from tests.support.releases import output, served_by
 from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
@@ -52,41 +46,6 @@ with shmcache.connect(sys.argv[1]) as c:
     except shmcache.ShmcacheError as error:
         print(type(error).__name__, error)
 """
-NAMES = """
-import inspect, json, shmcache, shmcache.aio
-found = set()
-for module in (shmcache, shmcache.aio):
-    for name in module.__all__:
-        thing = getattr(module, name)
-        members = inspect.getmembers(thing) if inspect.isclass(thing) else []
-        for member, value in [("", thing), *(each for each in members if not each[0].startswith("_"))]:
-            arguments = inspect.signature(value).parameters.values() if inspect.isfunction(value) else []
-            named = [each.name for each in arguments if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)]
-            found |= {f"{module.__name__}.{name}.{member}({argument})" for argument in ["", *named]}
-print(json.dumps(sorted(found)))
-"""
-
-
-def public_names(python: str) -> set[str]:
-    return set(json.loads(output(python, NAMES)))
-
-
-def recorded_names() -> set[str]:
-    """Of all releases together. A line has a name and its arguments."""
-    lines = map(str.split, (RECORDED / "names.txt").read_text().splitlines())
-    return {f"{name}({argument})" for name, *arguments in lines for argument in ["", *arguments]}
-
-
-def test_recorded_names_and_arguments_stay():
-    assert "shmcache.Client.set(ex)" in recorded_names()
-    assert recorded_names() - public_names(sys.executable) == set()
-
-
-def test_public_names_and_arguments_stay(old: str):
-    """The test above covers what is recorded."""
-    before = public_names(old)
-    assert "shmcache.Client.set(ex)" in before
-    assert before - recorded_names() == set()
 
 
 @pytest.mark.slow
@@ -95,8 +54,7 @@ def test_a_program_prints_what_it_printed_with_each_release():
         assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
 
 
-@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", "e86580b9", LATEST))
-def test_a_redis_client_with_library_reader_1_reads_shared_memory(release: str):
+def test_a_redis_client_with_library_reader_1_reads_shared_memory(previous: str):
     program = """
 import sys, shmcache.redis
 client = shmcache.redis.Redis(port=int(sys.argv[1]))
@@ -104,12 +62,12 @@ client.set("key", "value")
 print({client.get("key") for _ in range(200)}, client.local_reads().local > 0)
 """
     with running_instance(workers=2, resp="127.0.0.1:0") as instance:
-        assert output(release_python(release), program, str(instance.resp_port)) == "{b'value'} True\n"
+        assert output(previous, program, str(instance.resp_port)) == "{b'value'} True\n"
 
 
-def test_its_clients_work_with_this_server(old: str):
+def test_its_clients_work_with_this_server(previous: str):
     with running_instance(workers=2) as instance:
-        assert [output(old, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
+        assert [output(previous, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
 
 
 def test_each_client_works_with_the_previous_server(previous: str):
@@ -118,7 +76,7 @@ def test_each_client_works_with_the_previous_server(previous: str):
     assert outputs == [PRINTED] * 4
 
 
-def test_local_reads_of_an_old_client_keep_keys_from_eviction(old: str):
+def test_local_reads_of_an_old_client_keep_keys_from_eviction(previous: str):
     """The values are too large for a short header, and the worker sees none of the reads."""
     program = """
 import sys, shmcache
@@ -131,7 +89,7 @@ with shmcache.connect(sys.argv[1], timeout=30) as c:
     print(kept)
 """
     with running_instance(workers=1, memory="2MB") as instance:
-        assert int(output(old, program, instance.url)) >= 28
+        assert int(output(previous, program, instance.url)) >= 28
 
 
 @pytest.mark.parametrize("old_is_primary", [True, False])
@@ -206,39 +164,6 @@ def test_small_updates_of_collections_reach_a_replica_of_the_other_release(previ
             wait_equal(one, two)
 
 
-def test_a_replica_that_was_away_during_a_downgrade_takes_a_full_sync(previous: str, tmp_path: Path):
-    with primary(data_dir=tmp_path, aof="everysec", ephemeral=False) as one, replica(one, ephemeral=False) as two:
-        with shmcache.connect(one.url) as client:
-            splices.fill(client)
-            wait_equal(one, two)
-            two.stop()
-            splices.update(client, random.Random(1), 2)
-        keeper_call(one, "save")
-        one.stop()
-        one.prefix = served_by(previous)
-        begin_cold(one)
-        two.start()
-        wait_equal(one, two)
-
-
-def test_the_previous_release_refuses_splices_until_a_snapshot_is_saved(previous: str, tmp_path: Path):
-    with running_instance(data_dir=tmp_path, aof="always") as instance:
-        with shmcache.connect(instance.url) as client:
-            splices.fill(client)
-            splices.update(client, random.Random(1), 5)
-        before = digests(instance)
-        instance.stop()
-        instance.prefix = served_by(previous)
-        assert "its kind is unknown" in refusal(instance)
-        instance.prefix = []
-        begin_cold(instance)
-        keeper_call(instance, "save")
-        instance.stop()
-        instance.prefix = served_by(previous)
-        begin_cold(instance)
-        assert digests(instance) == before
-
-
 def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_archive(previous: str, tmp_path: Path):
     url = (tmp_path / "archive").as_uri()
     with running_instance(prefix=served_by(previous), data_dir=tmp_path / "production", aof="always", archive=url) as production:
@@ -267,31 +192,3 @@ def check_forwarding(first: list[str], second: list[str], *clients: str):
 def test_forwarding_between_the_releases(previous: str, old_is_primary: bool):
     first, second = (served_by(previous), []) if old_is_primary else ([], served_by(previous))
     check_forwarding(first, second, previous, sys.executable)
-
-
-@pytest.mark.older_release
-def test_its_clients_write_through_a_replica(old: str):
-    check_forwarding([], [], old)
-
-
-CONTENTS = """
-import sys, hashlib, shmcache
-with shmcache.connect(sys.argv[1]) as c:
-    found = [c.mget("k0", "k1", "large"), c.expiretime("large"), sorted(c.hgetall("h").items()), c.lrange("l", 0, -1), c.xrange("x")]
-    print(len(c.keys()), sorted(c.keys()), hashlib.sha256(repr(found).encode()).hexdigest())
-"""
-
-
-@pytest.mark.parametrize("cold", [False, True])
-def test_data_of_a_killed_old_server_open(old: str, tmp_path: Path, cold: bool):
-    """From shared memory, and from the disk."""
-    with instance_folder(workers=2, prefix=served_by(old), ephemeral=False, data_dir=tmp_path / "data", aof="always") as instance:
-        output(old, PROGRAM, instance.start().url)
-        before, children = output(old, CONTENTS, instance.url), psutil.Process(instance.pid).children()
-        instance.kill()
-        wait_until(lambda: not any(role_of(child.pid) for child in children), 30, "the end of its processes")
-        if cold:
-            remove_objects(instance.name)
-        instance.prefix = []
-        assert output(sys.executable, CONTENTS, instance.start().url) == before
-        assert before.startswith("26 ")

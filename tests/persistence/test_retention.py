@@ -1,6 +1,5 @@
 """What retention deletes, in which order, and when a backup is due. No test here starts a process."""
 
-import json
 import random
 import shutil
 from contextlib import closing
@@ -81,8 +80,6 @@ def backups(stored):
 def test_retention_with_two_backups(made, kept, first_segment):
     """A letter is a snapshot's purpose. Snapshot N begins with segment N."""
     dumps = [snapshot(n, one, n).dump() for n, one in enumerate(made, 1)]
-    known_to_earlier_releases = {None, "compaction", "stop", "recovery"}
-    assert {json.loads(one).get("purpose") for one in dumps} <= known_to_earlier_releases
     plan = plan_retention(stored := Stored([Manifest.parse(one, "") for one in dumps]), Policy(2))
     assert ([one.number for one in after(stored, plan).snapshots], plan.first_segment) == (
         kept,

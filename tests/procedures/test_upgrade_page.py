@@ -1,12 +1,9 @@
-"""Upgrades from the previous release and back, as upgrade.md says, with a comparison of all data."""
+"""Upgrades from the previous release, as upgrade.md says, with a comparison of all data."""
 
 import subprocess
 
 import pytest
 
-import shmcache
-from tests.cluster.test_mixed_releases import patch
-from tests.persistence.calls import keeper_call
 from tests.procedures.data import WAIT_S, fill, state
 from tests.replication.pairs import wait_equal
 from tests.support import words
@@ -36,20 +33,6 @@ def test_two_instances_are_upgraded_in_turn(kind, release):
         assert not words.shmcache("verify", second.name, "--against", first.tcp).returncode
 
 
-def test_a_downgrade_with_a_data_directory(tmp_path, release):
-    with instance_folder(data_dir=tmp_path, aof="everysec", ephemeral=False) as node:
-        fill(node.start())
-        with shmcache.connect(node.url, timeout=WAIT_S) as client:
-            patch(client)
-            patch(client)
-        expected = state(node)
-        keeper_call(node, "save")
-        assert node.stop() == 0
-        node.prefix = served_by(release_python(release))
-        assert state(node.start()) == expected
-        assert "layout version 3" in node.log()
-
-
 READER = """
 import hashlib, sys, shmcache
 client = shmcache.connect(sys.argv[1], timeout=60)
@@ -66,8 +49,8 @@ for _ in sys.stdin:
 """
 
 
-@pytest.mark.parametrize("options", [{}, {"layout": 1}, {"node": 1}], ids=str)
-def test_a_warm_restart_converts_large_collections_under_an_attached_client(release, options):
+@pytest.mark.parametrize("options", [{}, {"layout": 1}], ids=str)
+def test_an_attached_client_of_the_previous_release_reads_on_after_a_warm_restart(release, options):
     python = release_python(release)
     with instance_folder(workers=2, prefix=served_by(python), ephemeral=False, **options) as node:
         expected = fill(node.start())
@@ -80,9 +63,8 @@ def test_a_warm_restart_converts_large_collections_under_an_attached_client(rele
 
             before = answers()
             assert before.startswith("150 ")
+            assert node.stop() == 0
             node.prefix = []
-            for _ in range(2):
-                assert node.stop() == 0
-                assert state(node.start()) == expected
-                assert answers() == before
-        assert node.log().count("converting large collections") == 1
+            node.options.pop("layout", None)
+            assert state(node.start()) == expected
+            assert answers() == before

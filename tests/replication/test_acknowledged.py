@@ -208,7 +208,7 @@ def _forwarded(client: shmcache.Client) -> bool:
 def test_hostile_options():
     """What is no option is refused with the batch, and nothing else happens."""
     with running_instance() as one, wire(one.tcp) as plain:
-        wrong = ({"ack": "most"}, {"ack_timeout_ms": "x", "ack": 1}, {"max_staleness_ms": b"1"}, {"after_stamp": float("nan")})
+        wrong = ({"ack": "most"}, {"ack_timeout_ms": "x", "ack": 1}, {"max_staleness_ms": b"1"}, {"reply_bytes": float("nan")}, {"after_stamp": 1})
         for front in (b"", b"\x91\x01", b"\xc1", b"\x81\x01\x02", *map(codec.encode_options, wrong)):
             number = plain._request_id = plain._request_id + 1
             head = frames.pack_header(flags=frames.OPTIONS, request_id=number)

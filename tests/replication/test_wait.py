@@ -12,15 +12,12 @@ import shmcache
 from cli.replication import relay_call
 from shmcache._engine import ACKS_LAYOUT
 from shmcache.limits import REPLICAS_MAX
-from shmcache.protocol.commands import slot_of_key
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
-from shmcache.protocol.wire import codec
 from shmcache.replication.acks import Acknowledgements
 from tests.cluster.redis_port import Raw
 from tests.replication.pairs import pair, primary, relay_pid, replica, role, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import stopped
-from tests.support.wire import wire
 
 RESP = {"resp": "127.0.0.1:0"}
 
@@ -72,20 +69,6 @@ def test_the_acknowledgement_wakes_the_waiter(shared, connect):
                 return time.monotonic() - began < 0.01
 
             wait_until(lambda: all(is_quick() for _ in range(5)), 30)
-
-
-def test_a_committed_part_that_is_in_no_log_yet_is_waited_for(shared, connect):
-    """The coordinator dies after its decision. The other worker finds that out when its lease ends."""
-    snapshot, client = shared[0].snapshot(), connect(shared[0], "WAIT 1 0")
-    keys = {memoryview(snapshot.slots).cast("H")[slot_of_key(f"part{n}")]: f"part{n}" for n in range(100)}
-    with wire(snapshot.shards[0].endpoints[0]) as first, wire(snapshot.shards[1].endpoints[0]) as second:
-        for worker, command in ((first, ("SET", keys[0], "v")), (second, ("SET", keys[1], "v"))):
-            payload = codec.encode_commands([command])
-            found = worker.control("prepare", token=1, decider=0, flags=0, options=b"", payload=payload)
-            assert found == [True, codec.encode_results(["OK"])]
-        assert first.control("decide", token=1, shards=[1], options=b"")[0]
-        assert client.ask("WAIT 1 0") == 1
-    assert connect(shared[1]).ask(f"GET {keys[1]}") == b"v"
 
 
 def test_wait_needs_no_worker(shared, connect):

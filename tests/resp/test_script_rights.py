@@ -5,7 +5,6 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-import msgpack
 import pytest
 import redis
 
@@ -250,15 +249,6 @@ def user_of(rules: str) -> User:
 )
 def test_packed_rights_cover_all_commands(rules: str, command: str, denial: tuple[str, bytes] | None):
     assert Rights(user_of(rules).for_scripts).denial(command.encode().split()) == denial
-
-
-def test_rights_of_an_earlier_release_do_not_allow_what_they_cannot_name():
-    earlier = Rights(msgpack.packb([[True, ["FLUSHALL"], {"&": [b"*"]}, None]]))
-    current = Rights(user_of("+@all -flushall ~* &*").for_scripts)
-    assert earlier.denial([b"publish", b"a", b"b"]) is None
-    for args in ([b"swapdb", b"0", b"1"], [b"pubsub", b"channels"]):
-        assert earlier.denial(args) is not None
-        assert current.denial(args) is None
 
 
 def test_what_cannot_be_read_allows_nothing():

@@ -200,14 +200,14 @@ def test_names() -> None:
     assert len(longest.hints_name) <= 64
 
 
-def test_only_a_sharded_node_has_a_directory_that_earlier_releases_refuse(name: str) -> None:
-    """They need version 2, and a plain checksum if they have mapped the region before."""
+def test_the_checksum_says_whether_a_node_is_sharded(name: str) -> None:
+    """The version is always 3, which keeps out the clients of 0.1.0."""
     writer = DirectoryWriter.create(new_snapshot(name, 1, 1))
     early = Directory.open(name)
-    for version, is_sharded in ((2, False), (3, True)):
+    for is_sharded in (False, True):
+        writer.update(is_sharded=is_sharded)
         body = directory.pack_body(writer.current)
-        assert writer._map[8:9] == bytes([version])
+        assert writer._map[8:9] == bytes([3])
         assert (int.from_bytes(body[:4], "little") == zlib.crc32(body[4:])) != is_sharded
         assert early.snapshot().is_sharded == Directory.open(name).snapshot().is_sharded == is_sharded
-        writer.mark_sharded()
     writer.close()

@@ -1,7 +1,4 @@
-"""The one refusal of too old a server, on real processes whose workers report no release.
-
-`tests/packaging/test_older_servers.py` repeats it with builds of the older releases.
-"""
+"""The refusal of too old or too new a server, on real processes that report another release."""
 
 import json
 
@@ -10,30 +7,58 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import LayoutMismatch, ReleaseMismatch
-from shmcache.protocol.releases import RELEASE
+from shmcache.protocol.releases import RELEASE, check_supervisor
 from tests.replication.pairs import primary, status
 from tests.support import words
 from tests.support.instance import instance_folder, wait_until
+from tests.support.wire import wire
 
-OLDER_WORKERS = """
+OTHER_RELEASE = """
 # A preloaded server may import this file late.
+import functools
+from shmcache.protocol.shm import directory
 from shmcache.server.common import role
-from shmcache.server.worker import process
 
-def report(settings, **fields):
-    role.report(settings, **{name: fields[name] for name in fields.keys() - {"release"}})
-
-process.report, role.check_supervisor = report, lambda *_: None
+directory.ShardRecord = functools.partial(directory.ShardRecord, release={})
+role.check_supervisor = lambda *_: None
 """
 REMEDY = "too old for shmcache .* full restart"
 
 
+def serving(folder, release):
+    (folder / "sitecustomize.py").write_text(OTHER_RELEASE.format(release))
+    return primary(workers=2, environment={"PYTHONPATH": str(folder)})
+
+
 @pytest.fixture(scope="module")
 def older(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("older")
-    (folder / "sitecustomize.py").write_text(OLDER_WORKERS)
-    with primary(workers=2, environment={"PYTHONPATH": str(folder)}) as instance:
+    with serving(tmp_path_factory.mktemp("older"), RELEASE - 2) as instance:
         yield instance
+
+
+def test_clients_accept_the_next_release_and_refuse_the_one_after(tmp_path_factory):
+    with serving(tmp_path_factory.mktemp("next"), RELEASE + 1) as instance:
+        for url in (instance.url, instance.tcp):
+            with shmcache.connect(url, timeout=60) as client:
+                assert client.set("key", 1)
+    with serving(tmp_path_factory.mktemp("later"), RELEASE + 2) as instance:
+        for url in (instance.url, instance.tcp):
+            with pytest.raises(ReleaseMismatch, match=r"too new .* Upgrade the shmcache package"):
+                shmcache.connect(url, timeout=60)
+
+
+def test_a_process_refuses_the_supervisor_of_any_other_release():
+    check_supervisor("main", RELEASE)
+    for release in (RELEASE - 1, RELEASE + 1):
+        with pytest.raises(ReleaseMismatch, match="shmcache stop main"):
+            check_supervisor("main", release)
+
+
+def test_a_client_with_an_epoch_and_no_session_is_refused(older):
+    """So are the TCP clients of 0.1.0 and of most versions of 0.2.0, which would get wrong results."""
+    with wire(older.tcp) as connection:
+        assert connection.ask(["PING"], epoch=0) == ["PONG"]
+        assert isinstance(connection.ask(["DBSIZE"], epoch=older.snapshot().epoch), ReleaseMismatch)
 
 
 def test_the_number_follows_the_version():

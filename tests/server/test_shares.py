@@ -10,7 +10,6 @@ import pytest
 import shmcache
 from cli.stats.figures import total
 from shmcache._engine import taken_bytes_max
-from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
 from shmcache.observation.shares import nominal_bytes
 from shmcache.observation.vitals import read_vitals
@@ -208,21 +207,15 @@ def test_a_full_cache_stays_within_its_bound_whoever_is_killed():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layout", [1, 2])
-def test_used_pages_move_only_if_they_can_be_returned(layout: int):
-    """Layout 1 has no holes, like a shard with a client of an earlier release."""
+def test_used_pages_move_to_another_shard():
     with (
-        running_instance(workers=2, memory="64MB", policy="noeviction", layout=layout) as instance,
+        running_instance(workers=2, memory="64MB", policy="noeviction") as instance,
         shmcache.connect(instance.url, timeout=WAIT_S) as client,
     ):
         first, second = tag_of(0, 2), tag_of(1, 2)
         client.set(first, bytes(50 * MB))
         client.delete(first)
-        if layout == 1:
-            with pytest.raises(OutOfMemory, match="cannot return"):
-                client.set(second, bytes(50 * MB))
-        else:
-            assert client.set(second, bytes(50 * MB))
+        assert client.set(second, bytes(50 * MB))
         assert taken_bytes(instance) <= 2 * taken_bytes_max(32 * MB)
 
 

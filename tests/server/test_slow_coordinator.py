@@ -11,11 +11,9 @@ import psutil
 import pytest
 
 import shmcache
-import shmcache.server.worker  # Before `clients`, which is part of its import cycle.
 from shmcache import _engine
 from shmcache.protocol.wire import codec
 from shmcache.server.common import shard_regions
-from shmcache.server.worker import client_transactions as clients
 from shmcache.server.worker import prepared_parts
 from tests.support.instance import remove_objects, running_instance, wait_until
 from tests.support.signals import suspend
@@ -31,7 +29,7 @@ return {first, redis.call('GET', ARGV[2])}
 @pytest.fixture
 def name(monkeypatch):
     """Of regions whose prepared parts are overdue at once."""
-    for module in (shard_regions, prepared_parts, clients):
+    for module in (shard_regions, prepared_parts):
         monkeypatch.setattr(module, "TRANSACTION_HELD_S_MAX", 0)
     name = f"overdue{os.getpid()}"
     yield name
@@ -54,7 +52,7 @@ def commits(request, name):
     def wait():
         if request.param == "successor":
             return shard_regions.was_decided(settings, fds[0], Mock())
-        part = clients.ClientParts(owner, Mock(), Mock(), settings, Mock())
+        part = prepared_parts.Preparing(owner, Mock(), Mock(), settings, Mock())
         part.adopt(TOKEN, 0)
         while part.token:
             time.sleep(part.wait_ms() / 1000)

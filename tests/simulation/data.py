@@ -138,9 +138,10 @@ class Data:
                     number, stamp = self.latest.get(
                         (stream.welcome.replica_id, stream.welcome.history, tag), (0, 0)
                     )
-                    if node.region.has_arrived(_engine.key_slot(tag), stamp) and not self.has(
-                        node, {tag: number}
-                    ):
+                    table = node.region.upstream_table()
+                    shard = table.shard_of(_engine.key_slot(tag)) if table.shards else None
+                    has_arrived = shard is not None and node.region.stamp(shard) >= stamp
+                    if has_arrived and not self.has(node, {tag: number}):
                         raise Violation(f"{self.world.t} ms: {node.name} lacks a write that it calls arrived")
 
     def converge(self, find_primary, most_ms=30_000):

@@ -151,14 +151,6 @@ def test_the_promoted_end_of_a_chain_fences_its_start(world, repoints):
     world.converge(c)
 
 
-def test_the_fence_of_an_older_release_is_only_a_conflict(world):
-    a = world.nodes["a"]
-    results = a.call("fence", epoch=9, router="tcp://older:1")
-    world.run(2_000)
-    assert results and world.writers() == [a]
-    assert [row["instance"] for row in a.relay.node.conflicts.rows()] == ["tcp://older:1"]
-
-
 def test_a_peer_stays_a_peer_when_its_replica_is_promoted(world):
     a, b, _ = world.nodes.values()
     a.options = replace(a.options, peers=("tcp://peer:1",))

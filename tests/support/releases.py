@@ -1,4 +1,4 @@
-"""Earlier releases, built from the repository's history, for tests that run them beside this one."""
+"""The previous release, built from the repository's history, for tests that run it beside this one."""
 
 import fcntl
 import shutil
@@ -11,29 +11,22 @@ from pathlib import Path
 import pytest
 
 from tests.support.checkout import ROOT, commit_or_skip
-from tests.support.tiers import scaled
 from tests.support.wheels import UNOPTIMISED, run
 
-EARLY_RELEASES = ("fa4f0f5", "2663ed6")
-"""They have region layout 1, and no clusters."""
-TOO_OLD = (*EARLY_RELEASES, "d4b18a8b", "265e0536", "6a60c3d3", "e86580b9")
-"""Their clients and data work with this release. Their servers are refused."""
-LATEST = "c855080c"
-RELEASES = (*TOO_OLD, LATEST)
-_VERSIONS = dict.fromkeys(TOO_OLD, "0.2.0") | dict.fromkeys(EARLY_RELEASES, "0.1.0") | {LATEST: "0.3.0"}
+LATEST = "9a00b6cb"
+_VERSION = "0.4.0"
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 
 
 def cases(*commits: str) -> list:
-    """Parameters of a test that builds these releases. Only `--long` builds those before the latest."""
-    mark = pytest.mark
-    return [pytest.param(one, marks=mark.slow if one == LATEST else mark.older_release) for one in commits]
+    """Parameters of a test that builds these releases."""
+    return [pytest.param(one, marks=pytest.mark.slow) for one in commits]
 
 
 def release_python(commit: str) -> str:
     """A Python that imports this release, with the dependencies of the running one. Built once."""
-    assert commit in scaled([LATEST], RELEASES), "mark this test `older_release`"
+    assert commit == LATEST, "the data of older releases are in tests/fixtures"
     commit_or_skip(commit)
     folder = _BUILDS / commit
     _BUILDS.mkdir(parents=True, exist_ok=True)
@@ -46,7 +39,7 @@ def release_python(commit: str) -> str:
             (packages,) = (folder / "env").glob("lib/python*/site-packages")
             paths = [str(folder / "source"), *(path for path in sys.path if path.endswith("site-packages"))]
             (packages / "release.pth").write_text("\n".join(paths))
-            _declare_version(packages, _VERSIONS[commit])
+            _declare_version(packages, _VERSION)
             (folder / "done").touch()
     return str(folder / "env/bin/python")
 
@@ -70,7 +63,7 @@ def served_by(python: str) -> list[str]:
 
 
 class Installation:
-    """A package that is upgraded or downgraded under a running supervisor, as by pip."""
+    """A package that is replaced under a running supervisor, as by pip."""
 
     def __init__(self, folder: Path, python: str) -> None:
         """`prefix` is for a test instance. Its supervisor runs under `python`, which is installed first."""

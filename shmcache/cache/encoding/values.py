@@ -165,7 +165,7 @@ class Codec:
         return _engine.join_buffers([head, *payload])
 
     def _graph(self, value: object) -> tuple[int, list[Any]]:
-        """A pickle where that is allowed: it is faster, and earlier releases read it."""
+        """A pickle where that is allowed, because it is faster."""
         try:
             return _engine.VALUE_PICKLE, self._pickled(value, value)
         except DataError:

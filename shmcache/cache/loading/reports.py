@@ -3,15 +3,13 @@
 import atexit
 import contextlib
 import os
-import time
 import weakref
 from collections import defaultdict, deque
 from collections.abc import Iterator
 
 from ...client.blocking import Client
-from ...errors import ResponseError, ShmcacheError
+from ...errors import ShmcacheError
 from ...limits import (
-    CACHE_RECHECK_S,
     CACHE_REPORT_CALLS_MAX,
     CACHE_REPORT_ROWS_MAX,
     CACHE_REPORT_S,
@@ -41,8 +39,6 @@ class Reports:
         self._client, self._outage, self._prefix = client, outage, prefix
         self._key = prefix
         """The latest key that was read. It chooses the shard."""
-        self._rows_refused_until = 0.0
-        """A server of 0.3.0 refuses the name of a function."""
         self.begin_process()
         _all_reports.add(weakref.ref(self, _all_reports.discard))
 
@@ -78,10 +74,9 @@ class Reports:
         rows: defaultdict[bytes, list[Counts]] = defaultdict(list)
         for row, counts in _drained(self._counts):
             rows[row if row in rows or len(rows) < CACHE_REPORT_ROWS_MAX else b""].append(counts)
-        if time.monotonic() >= self._rows_refused_until:
-            for row, calls in rows.items():
-                hits, *numbers, tags = zip(*calls, strict=True)
-                yield "CACHECOUNT", self._key, sum(hits), 0, *map(sum, numbers), max(tags), row
+        for row, calls in rows.items():
+            hits, *numbers, tags = zip(*calls, strict=True)
+            yield "CACHECOUNT", self._key, sum(hits), 0, *map(sum, numbers), max(tags), row
 
     def _send(self, _: object = None) -> tuple[()]:
         self._is_due = False
@@ -91,9 +86,7 @@ class Reports:
                 pipeline = without_ack(self._client).pipeline()
                 for command in commands:
                     pipeline._run(command)
-                last = pipeline.execute(raise_on_error=False, timeout=CACHE_REPORT_TIMEOUT_S)[-1]
-                if isinstance(last, ResponseError) and last.code == "ERR":
-                    self._rows_refused_until = time.monotonic() + CACHE_RECHECK_S
+                pipeline.execute(raise_on_error=False, timeout=CACHE_REPORT_TIMEOUT_S)
         return ()
 
     def flush(self) -> None:

@@ -30,7 +30,8 @@ class Memory:
     has_keys: bool = False
     fits: bool = True
     """The workers can use the shards as they are."""
-    has_short_headers: bool = False
+    needs_conversion: bool = False
+    """Some region is from a release before 0.4.0."""
     shard_error: ShmcacheError | None = None
     tokens: tuple[str, ...] = ()
     """Their data directory has one of these. Empty: they were served without a directory."""

@@ -32,14 +32,14 @@ class Options:
     in_cluster: bool = False
     has_new_slots: bool = False
     """Warm data were not written under this sharded node's slots."""
-    needs_long_headers: bool = False
     always_syncs: bool = False
 
 
 class Step(Enum):
-    """In the order of their execution. The first five may refuse the start, so they replace no data."""
+    """In the order of their execution. The first six may refuse the start, so they replace no data."""
 
     CHECK_NODE = auto()
+    CONVERT_REGIONS = auto()
     CHECK_SLOTS = auto()
     CHECK_FILES = auto()
     READ_LIBRARIES = auto()
@@ -195,7 +195,8 @@ def _warm(options: Options, facts: Facts) -> Refusal | Start:
             f"--replica-of {identity.configured}. Then `shmcache promote --accept-loss` keeps these data as "
             "they are. With --cold it loads its data directory instead, or starts empty"
         )
-    stays = memory.fits and not _moves_all(options, memory)
+    # With new slots, a client that still maps the regions would report the keys of other sets as missing.
+    stays = memory.fits and not options.has_new_slots
     is_complete = bool(options.data_dir) or min(memory.shard_counts) <= len(memory.shards)
     if memory.replication_error and (options.in_cluster or not (stays and is_complete)):
         return Refusal(memory.replication_error)
@@ -204,11 +205,6 @@ def _warm(options: Options, facts: Facts) -> Refusal | Start:
         is_complete=is_complete,
         needs_relay=bool(identity or memory.replication_error),
     )
-
-
-def _moves_all(options: Options, memory: Memory) -> bool:
-    """With new slots, a client that still maps the regions would report the keys of other sets as missing."""
-    return options.has_new_slots or (options.needs_long_headers and memory.has_short_headers)
 
 
 def _from_disk(
@@ -275,6 +271,7 @@ def _with_steps(options: Options, facts: Facts, start: Start) -> Start:
     has_own_files = memory.tokens and memory.files_at_stop in (0, facts.disk.newest_files)
     is_needed = {
         Step.CHECK_NODE: options.in_cluster,
+        Step.CONVERT_REGIONS: is_warm and memory.needs_conversion,
         Step.CHECK_SLOTS: is_warm and options.has_new_slots,
         Step.CHECK_FILES: start.restore is not None and memory.exists and not memory.is_half_loaded,
         Step.READ_LIBRARIES: has_disk,
@@ -282,8 +279,8 @@ def _with_steps(options: Options, facts: Facts, start: Start) -> Start:
         Step.REMOVE_REGIONS: not is_warm and (has_disk or options.is_cold),
         # The logs of lost shards restart, so replicas must not take this for the same history.
         Step.NEW_HISTORY: is_warm and not start.is_complete and not options.in_cluster,
-        Step.MOVE_ALL_SHARDS: is_warm and _moves_all(options, memory),
-        Step.MOVE_UNFIT_SHARDS: is_warm and not memory.fits and not _moves_all(options, memory),
+        Step.MOVE_ALL_SHARDS: is_warm and options.has_new_slots,
+        Step.MOVE_UNFIT_SHARDS: is_warm and not memory.fits and not options.has_new_slots,
         Step.RESTORE_LIBRARIES: has_disk,
         Step.FORGET_ROLE: not is_warm,
         Step.RESTORE_ROLE: has_disk,

@@ -5,7 +5,7 @@ any release can retire what another one left behind.
 
     offset size  header
     0      8     magic "SHMCDIR\\0"
-    8      4     layout version: 2, or 3 on a node of a cluster with several replica sets
+    8      4     layout version: 3. A directory of 0.4.0 has 2, unless its node is sharded
     12     4     retired: 0, or 1 for good once the instance has stopped or a successor took over
     16     8     version: grows with every change; its lowest bit names the body in force
     24     8     body size in bytes
@@ -19,7 +19,7 @@ any release can retire what another one left behind.
     64           body 0, body 1
 
     offset size  body
-    0      4     crc32 of the rest of the body; inverted in layout version 3
+    0      4     crc32 of the rest of the body; inverted on a node of a cluster with several replica sets
     4      4     state: 0 starting, 1 serving, 2 stopping
     8      4     epoch of the slot table
     12     4     supervisor's pid
@@ -41,8 +41,8 @@ any release can retire what another one left behind.
     24     8     largest request that the owner takes, in bytes; 0 = not said
     32     192   names of the data, hints and log regions, 64 each
     224    256   2 endpoints of 128
-    480    12    three words of 1, from which earlier clients learn that workers coordinate the shards
-    492    4     release of its worker or of the supervisor, whichever is older; 0 = not said
+    480    12    zero
+    492    4     release number (releases.py); 0 = not said
     496    16    zero
 
     offset size  hub record, 544 bytes: the process of the pub/sub channels (docs/internals/protocol.md)
@@ -56,10 +56,6 @@ The supervisor writes the body that is not in force, then the version word: a re
 time, also when the supervisor dies half way. Only a reader that is overtaken by two changes sees a mixture;
 the
 checksum tells it, and it reads again.
-
-Version 3 keeps out earlier releases, which would report the keys of other sets as missing. The supervisor
-switches to it when the node starts or becomes sharded; the inverted checksum stops those that have mapped the
-region by then.
 """
 
 import contextlib
@@ -93,8 +89,8 @@ from .regions import (
 )
 from .slot_table import SlotTable
 
-DIRECTORY_LAYOUT_VERSION: Final = 2
-SHARDED_LAYOUT_VERSION: Final = 3
+DIRECTORY_LAYOUT_VERSION: Final = 3
+_PREVIOUS_LAYOUT_VERSION: Final = 2
 SLOTS: Final = 16384
 SHARDS_MAX: Final = 1024
 ROUTER_ENDPOINTS_MAX: Final = 8
@@ -120,7 +116,7 @@ _PROGRESS_AT: Final = 56
 _OFFSET_BIAS: Final = 1 << 63
 _LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
-_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sIIII16x")
+_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}s12xI16x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
 _INVERTED: Final = 0xFFFFFFFF
@@ -158,7 +154,6 @@ class ShardRecord:
     message_bytes: int = 0
     """The largest request that its owner takes; 0: not said."""
     release: int = RELEASE
-    """Of its worker or of the supervisor, whichever is older."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,8 +182,8 @@ class DirectorySnapshot:
 
     @property
     def release(self) -> int:
-        """Of the instance's oldest process. A rolling restart keeps the supervisor, and begins with the workers."""
-        return min(record.release for record in self.shards)
+        """All shard records have the same."""
+        return self.shards[0].release
 
 
 def even_slots(shards: int) -> bytes:
@@ -265,7 +260,6 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
                 record.hints_name.encode(),
                 record.log_name.encode(),
                 _pack_endpoints(record.endpoints, SHARD_ENDPOINTS_MAX),
-                *(1, 1, 1),
                 record.release,
             )
         )
@@ -307,9 +301,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
     hub_at = _BODY.size + shards * _SHARD.size
     hub_pid, hub_count, hub_generation, hub_endpoints = _HUB.unpack_from(data, hub_at)
     for at in range(_BODY.size, hub_at, _SHARD.size):
-        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, _, _, _, release = _SHARD.unpack_from(
-            data, at
-        )
+        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, release = _SHARD.unpack_from(data, at)
         records.append(
             ShardRecord(
                 shard=shard,
@@ -355,7 +347,7 @@ class Directory:
         self.uid = os.fstat(fd).st_uid
         self._map = mapped(
             fd, _MAGIC, DIRECTORY_LAYOUT_VERSION, _HEADER.size, whose, "use the same release of shmcache on both sides",
-            writable=writable, also=SHARDED_LAYOUT_VERSION,
+            writable=writable, also=_PREVIOUS_LAYOUT_VERSION,
         )  # fmt: skip
         self._body_bytes = _HEADER.unpack(self._map[: _HEADER.size])[4]
         self.traits = _traits(fd)
@@ -593,11 +585,6 @@ class DirectoryWriter:
     def update(self, **changes: Any) -> None:
         """Publish the current snapshot with some fields changed."""
         self.publish(replace(self._current, **changes))
-
-    def mark_sharded(self) -> None:
-        """After the cluster region has the served slots."""
-        self._map.write(_LAYOUT_AT, _U32.pack(SHARDED_LAYOUT_VERSION))
-        self.update(is_sharded=True)
 
     def update_shard(self, shard: int, **changes: Any) -> None:
         """Publish the current snapshot with some fields of one shard's record changed."""

@@ -1,7 +1,7 @@
 """Descriptors by which an instance's processes reach its objects after their names were removed.
 
 The supervisor keeps each object open, and appends `NAME DESCRIPTOR` to an anonymous file. Its children
-open both through /proc. Other processes, and the children of an earlier release, have only the names.
+open both through /proc. Other processes have only the names.
 """
 
 import contextlib

@@ -87,9 +87,7 @@ class Word(IntEnum):
     A node of a cluster that has lost some of its shards sets it, too."""
     STANDBY_ROWS = ACKS_LAYOUT["STANDBY_ROWS"]
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
-    UPSTREAM_COORDINATES = 12
-    """1, which tells earlier clients that the primary coordinates forwarded cross-shard commands. Stored before UPSTREAM_SHARDS."""
-    # Earlier releases may have left a value in word 13.
+    # Earlier releases may have left values in words 12 and 13.
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
     FULL_SYNCS = ACKS_LAYOUT["FULL_SYNCS"]
@@ -107,7 +105,7 @@ class Word(IntEnum):
     WORKERS_NEEDED_UNTIL_MS = 23
     """Until then, on the monotonic clock, a stopping worker keeps applying records. The relay renews it."""
     LINK_DOWN = 28
-    """1 at a replica that does not follow its upstream, or is in a sync. Relays of earlier releases leave it alone."""
+    """1 at a replica that does not follow its upstream, or is in a sync."""
     REFUSES_STALE = 29
     """1 with `replica-serve-stale-data no`. A gateway stores it."""
     EPOCH_BEGAN_US = 18
@@ -325,11 +323,6 @@ class ReplicationRegion:
     def upstream_table(self) -> SlotTable:
         """Of the primary; without shards until the relay's handshake."""
         return SlotTable(self.word(Word.UPSTREAM_SHARDS), self.word(Word.UPSTREAM_IS_SPREAD) != 0)
-
-    def has_arrived(self, slot: int, stamp: int) -> bool:
-        """Whether the primary's writes to this slot are applied here up to the stamp."""
-        table = self.upstream_table()
-        return table.shards > 0 and self.stamp(table.shard_of(slot)) >= stamp
 
     def store_stamp(self, shard: int, stamp: int) -> None:
         self._map.store(_STAMPS_AT + 8 * shard, stamp)

@@ -4,7 +4,7 @@ A command over all shards that was split for two shards misses one of three, wit
 router compares the tag with the map that is valid now, and refuses a stale request with `REPLAN`
 (engine/net/src/router/checks.rs).
 
-The tag takes the place of the epoch in the request's header, which no release checks:
+The tag takes the place of the epoch in the request's header:
 
     31       24 23     17 16          15        0
     |   0xff   |  epoch  | forwarded |  shards  |
@@ -30,8 +30,3 @@ def plan_tag(shards: int, *, forwarded: bool) -> int:
 def with_epoch(tag: int, epoch: int) -> int:
     """`tag` may be 0."""
     return _MARK | tag | (1 + epoch % _EPOCHS) << _EPOCH_AT
-
-
-def is_tag(epoch: int) -> bool:
-    """Whether a header has a tag in place of its epoch."""
-    return epoch & _MARK == _MARK

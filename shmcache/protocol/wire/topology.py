@@ -26,7 +26,7 @@ def topology(snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, i
     def written(table: SlotTable) -> Ranges | int:
         return table.shards if is_compact and table.is_spread else slot_ranges(table.packed)
 
-    forwarded = {"write_slots": written(primary), "write_coordinates": True} if primary and primary.shards else {}
+    forwarded = {"write_slots": written(primary)} if primary and primary.shards else {}
     return forwarded | {
         "instance": snapshot.instance,
         "epoch": snapshot.epoch,
@@ -37,13 +37,11 @@ def topology(snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, i
         "clock_us": now_us(),
         "message_bytes": snapshot.shards[0].message_bytes,
         "release": snapshot.release,
-        # Earlier clients coordinate the shards themselves unless these and `write_coordinates` are true.
-        **dict.fromkeys(("reaches", "sweeps", "joins"), True),
     }
 
 
 def check_topology(answer: Any, where: str) -> None:
-    """Raises ReleaseMismatch if a `topology` reply is from too old a server."""
+    """Raises ReleaseMismatch if a `topology` reply is from too old or too new a server."""
     # `read_topology` reports a malformed reply.
     if isinstance(answer, dict) and "shards" in answer and isinstance(release := answer.get("release", OLDER), int):
         check_release(release, f"the server at {where}")

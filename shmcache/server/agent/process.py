@@ -8,10 +8,9 @@ from typing import Any, cast
 
 import zmq
 
-from ... import _engine
 from ...cluster.etcd import Etcd
 from ...cluster.health import write_error
-from ...cluster.registry import prefix_of
+from ...cluster.registry import FORMAT, prefix_of
 from ...cluster.roles import has_left, owes_stop_record, wants_stamp
 from ...cluster.settings import EtcdSettings
 from ...cluster.view import Handover
@@ -128,7 +127,7 @@ class Agent:
             router=f"tcp://{advertised(routers[0])}" if routers else "",
             **{field: self._settings.advertised(port) if port else "" for field, port in redis_ports.items()},
             release=OWN_VERSION,
-            formats=_engine.LOG_VERSION,
+            formats=FORMAT,
         )
 
     def run(self, endpoint: str, stop: StopFlag) -> None:

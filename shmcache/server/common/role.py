@@ -1,6 +1,6 @@
 """What every child process of the supervisor does first, and how it reports back.
 
-A child is usually forked (`spawn.py`). `python -m shmcache.server.child MODULE TITLE SETTINGS` is the other way to begin one: in an interpreter of its own.
+A child is usually forked (`spawn.py`). `python -m shmcache.server.spawned MODULE TITLE SETTINGS` is the other way to begin one: in an interpreter of its own.
 """
 
 import ctypes

@@ -96,12 +96,8 @@ class WorkerSettings(Settings):
     """Options of the engine that the region keeps."""
     compact: dict[str, Any]
     """Options of the engine that it does not keep."""
-    short_headers: bool = False
-    """Whether the shard changes to layout 2."""
     moves_memory: bool = False
-    """Whether the supervisor moves memory between the shards."""
-    pools_memory: bool = False
-    """Whether workers draw free memory themselves."""
+    """Whether the supervisor moves memory between the shards, and workers draw free memory themselves."""
     capacity_bytes: int = 0
     """Of a new region, if that is more than its default."""
     log_bytes: int

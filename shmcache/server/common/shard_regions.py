@@ -57,12 +57,9 @@ def own(settings: WorkerSettings, fds: list[int], log: Any) -> _engine.Owner:
             log_bytes=settings.log_bytes,
             policy=memory["policy"],
             capacity_bytes=max(settings.capacity_bytes, _engine.default_capacity_bytes(memory["memory_bytes"])),
-            short_headers=False,
         )
     else:
         owner = _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log))
-    if settings.short_headers:
-        owner.use_short_headers()
     if settings.apply_options:
         owner.configure(**memory)
     used, limit, share = owner.memory

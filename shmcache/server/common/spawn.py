@@ -58,7 +58,7 @@ def fork(module: str, title: str, settings: Settings) -> int:
 
 def spawn(module: str, title: str, settings: Settings) -> int:
     """The same in a new interpreter, with the package as it is installed now."""
-    return spawn_module(["shmcache.server.needs_release_0_4", module, title, json.dumps(settings.to_json())], kept(settings))
+    return spawn_module(["shmcache.server.spawned", module, title, json.dumps(settings.to_json())], kept(settings))
 
 
 def spawn_module(words: list[str], fds: list[int]) -> int:

@@ -136,5 +136,5 @@ class Topology:
         ):
             gateway.loop.remove_reader(opening.fileno())
             if (descriptors := opening.descriptors()) is not None:
-                # Epoch 0: a router takes any other epoch without a plan tag for an earlier release's.
+                # The epoch is 0, because these requests have no plan tag.
                 gateway.port.add_line(*place, *descriptors, 0, MESSAGE_BYTES_MAX)

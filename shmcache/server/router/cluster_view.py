@@ -4,9 +4,8 @@ from typing import Any, Final
 
 from ..._engine import Pages
 from ...errors import ProtocolError
-from ...protocol.commands import TABLE
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
-from ...protocol.wire import codec, envelopes, frames, plans
+from ...protocol.wire import codec, envelopes, frames
 from ...protocol.wire.membership import name_of
 from .forwarder import Primary
 
@@ -16,12 +15,6 @@ Refusal = tuple[str, str]
 _NO_PRIMARY: Final = Primary("", term=b"none")
 _WITHOUT_DATA: Final = frozenset({"ECHO", "INFO", "PING", "TIME"})
 _NO_LEASE: Final = "UNAVAILABLE", "this node has no primary lease, so its data may be outdated; not executed"
-_OF_ALL_KEYS: Final = frozenset(name for name, spec in TABLE.items() if "all_shards" in spec.flags) - {"INFO"}
-_PARTIAL: Final = (
-    "WRONGSET",
-    "the command concerns all keys, and a part of them belongs to another replica set: "
-    "connect with a shmcache client of the server's release",
-)
 
 
 def describe(memory: Memory) -> dict[str, Any]:
@@ -100,17 +93,6 @@ class ClusterView:
         return Primary(
             upstream, envelopes.term_of(orders.epoch, orders.primary), memory.state.failover_ms * 1000
         )
-
-    def refuse_partial(self, header: frames.Header, payload: bytes) -> Refusal | None:
-        """An earlier release would take one set's keys for all. It sends an epoch, but no plan tag."""
-        if not header.epoch or plans.is_tag(header.epoch) or header.flags & frames.CONTROL:
-            return None
-        if not self._region.word(Word.SERVED_SERIAL):
-            return None
-        try:
-            return None if _OF_ALL_KEYS.isdisjoint(_parse(header.flags, payload)[1]) else _PARTIAL
-        except ProtocolError:
-            return None
 
     def refuse_read(self, flags: int, payload: bytes) -> Refusal | None:
         """Of a node that is no replica. Without a lease, another node may have taken newer writes."""

@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 
 from ..._engine import SESSION_PREFIX
 from ...client.routing.endpoints import FORGOTTEN
-from ...errors import OutcomeUnknown, ReleaseMismatch
+from ...errors import ReleaseMismatch
 from ...limits import (
     FORWARD_DRAIN_MS_MAX,
     FORWARD_HOLD_MARGIN_MS,
@@ -25,9 +25,6 @@ from ...protocol.wire import codec, envelopes, frames
 from .upstream_writes import Message as Message
 from .upstream_writes import OpenLink, Sent, UpstreamWrites, outcome_unknown
 from .upstream_writes import Primary as Primary
-
-Key = tuple[tuple[bytes, ...], int]
-"""Route and request id. A replica behind this one forwards the requests of many clients."""
 
 
 class Replica(Protocol):
@@ -58,10 +55,10 @@ class Forwarder:
         self,
         connect: Callable[[Primary], OpenLink | None],
         replica: Replica,
-        finish: Callable[[Message, int, Message | None], None],
+        finish: Callable[[Message, int, Message], None],
         clock: Callable[[], int],
     ) -> None:
-        """`finish` is called once for each request that `send` took: route, request id, reply if any.
+        """`finish` is called once for each request that `send` took: route, request id, reply.
 
         `clock` is the monotonic clock in microseconds.
         """
@@ -72,8 +69,6 @@ class Forwarder:
         """To the former primary, while it still answers what it was sent."""
         self._opened_us = self._retired_us = 0
         self._held: deque[_Held] = deque()
-        self._unanswered: set[Key] = set()
-        """Sent or held."""
         self._held_bytes = 0
 
     @property
@@ -114,11 +109,6 @@ class Forwarder:
         """False if the request was not sent. Only while `is_ready`."""
         assert self._current is not None
         route = message[:-2]
-        key = (tuple(route), header.request_id)
-        if header.request_id and key in self._unanswered:
-            # An earlier client's inquiry or copy. It gets the reply to the first request.
-            self._finish(route, header.request_id, None)
-            return True
         if refusal := _refusal(self._current, len(message[-1])):
             reply = [
                 frames.pack_header(frames.ERROR, request_id=header.request_id),
@@ -126,10 +116,7 @@ class Forwarder:
             ]
             self._finish(route, header.request_id, reply)
             return True
-        if len(route) > 2 * FORWARD_REPLICAS_MAX or not self._current.send(route, header, message[-1]):
-            return False
-        self._unanswered.add(key)
-        return True
+        return len(route) <= 2 * FORWARD_REPLICAS_MAX and self._current.send(route, header, message[-1])
 
     @property
     def is_idle(self) -> bool:
@@ -180,15 +167,12 @@ class Forwarder:
         # The upstream of a chained replica may be in a sync itself.
         is_late_upstream = header[1] & frames.FORWARDED and frames.stamp_of(header)
         header = frames.as_forwarded(frames.renumbered(header, request.request_id))
-        if header[1] & frames.ERROR and not route[0].startswith(SESSION_PREFIX):
-            if getattr(codec.decode_error(payload), "code", "") == FORGOTTEN:
-                payload = outcome_unknown("the connection to the primary was lost")
-            if not writes.primary.term and isinstance(codec.decode_error(payload), OutcomeUnknown):
-                # The earliest clients do not know this error. After silence they repeat what they may.
-                return self._answer(route, request.request_id, None)
+        is_plain_error = header[1] & frames.ERROR and not route[0].startswith(SESSION_PREFIX)
+        if is_plain_error and getattr(codec.decode_error(payload), "code", "") == FORGOTTEN:
+            payload = outcome_unknown("the connection to the primary was lost")
         if not hops or not (stamps := envelopes.read_reply(hops[-1])):
             # An error has no stamps.
-            return self._answer(route, request.request_id, [header, payload])
+            return self._finish(route, request.request_id, [header, payload])
         until_us, may_be_late = _hold_until(request, self._clock()), bool(request.flags & frames.MAY_BE_LATE)
         held = _Held(route, header, payload, stamps, request.slot, until_us, may_be_late)
         self._held_bytes += len(payload)
@@ -202,22 +186,17 @@ class Forwarder:
             self._release_early(self._held.popleft())
         return None
 
-    def _answer(self, route: Message, request_id: int, reply: Message | None) -> None:
-        self._unanswered.discard((tuple(route), request_id))
-        self._finish(route, request_id, reply)
-
     def _release_all(self) -> None:
         while self._held:
             self._release(self._held.popleft()._replace(stamps=()))
 
     def _release_early(self, held: _Held) -> None:
-        """The stamp tells the client that its write is late. A client of an earlier release waits for it."""
+        """The stamp tells the client that its write is late."""
         table = self._replica.primary_table._replace(shards=len(held.stamps))
         self._release(held, max(held.may_be_late, held.stamps[table.shard_of(held.slot)]))
 
     def _release(self, held: _Held, stamp: int = 0) -> None:
         route, request_id = held.route, frames.request_id_of(held.header)
-        self._unanswered.discard((tuple(route), request_id))
         self._held_bytes -= len(held.payload)
         if route[-1] == envelopes.MARK:
             # The replica behind this one waits for the same writes.

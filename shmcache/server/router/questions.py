@@ -50,12 +50,10 @@ class Questions:
         self.native.resume(message, passes)
 
     def _check(self, message: Message, header: frames.Header) -> bool:
-        """Raises ResponseError for what only a cluster's current primary, or no single node, may answer."""
-        cluster, refusal = self.view.cluster, None
+        """Raises ResponseError for a read that only a cluster's current primary may answer."""
+        cluster, is_replica = self.view.cluster, self.view.replication.is_replica
         assert cluster is not None
-        if header.flags & frames.READ_ONLY and not self.view.replication.is_replica:
-            refusal = cluster.refuse_read(header.flags, message[-1])
-        if refusal := refusal or cluster.refuse_partial(header, message[-1]):
+        if not is_replica and (refusal := cluster.refuse_read(header.flags, message[-1])):
             raise ResponseError(*refusal)
         return True
 
@@ -107,7 +105,6 @@ class Questions:
         view, replication = self.view, self.view.replication
         primary = presumed_table(replication.primary_table) if view.upstream.forwards else None
         result = topology(view.snapshot, primary, is_compact=is_compact)
-        result["bundles"] = True
         if replication.is_replicated:
             result["is_replicated"] = True
         if (cluster := view.cluster) is not None:

@@ -103,7 +103,7 @@ class UpstreamWrites:
             there_us = max(1, int(arrive_by * 1e6) + peer.clock.ahead_us(now))
             envelope = envelopes.for_request(there_us, self.primary.term)
         flags = header.flags & ~frames.CAUGHT_UP
-        if peer.router is not None and not self.pending:
+        if not self.pending:
             flags |= frames.CAUGHT_UP
         message = *route, envelope, frames.pack_header(flags, header.slot, header.epoch, number), payload
         if not self._connection.send(number, message, self, header.deadline_us / 1e6 or math.inf):
@@ -147,8 +147,7 @@ class UpstreamWrites:
 
     def _give_up_expired(self, now: float) -> None:
         """Only a live session is sure to answer."""
-        peer = self._connection.peer
-        if peer is None or peer.router is None or self._connection.liveness.is_suspect:
+        if self._connection.peer is None or self._connection.liveness.is_suspect:
             due_us = (now - (self._failover_s or FORWARD_PROBE_S)) * 1e6
             expired = (
                 number for number, sent in self.pending.items() if 0 < sent.header.deadline_us < due_us

@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ... import _engine
 from ...cluster.copies import resume
+from ...cluster.registry import FORMAT
 from ...cluster.settings import EtcdSettings
 from ...config import Config
 from ...config.cluster_options import ClusterConfig
@@ -196,7 +196,7 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
         zone=options.zone,
         is_read_replica=options.read_replica,
         release=OWN_VERSION,
-        formats=_engine.LOG_VERSION,
+        formats=FORMAT,
         key=curve.load_keypair(security.server_key).public.decode() if security.server_key else "",
         has_plain_resp=bool(config.resp.resp or config.resp.resp_tls) and not config.resp.resp_cluster,
         is_durable=bool(files.data_dir) and (files.aof == "always" or parse_ack(config.replication.ack) != 0),

@@ -14,7 +14,6 @@ from ...protocol.shm.persistence import PersistenceRegion, Row
 from ...protocol.shm.progress import pack_progress
 from ..common.progress import LoggedProgress
 from ..common.systemd import extend_timeout
-from .startup_data.conversion import subkeys_left
 
 Note = Callable[..., Any]
 """`Estimator.note`."""
@@ -27,8 +26,6 @@ class Steps:
         self._directory, self._log = directory, log
         self._notified_at = -math.inf
         self._restore: Note | None = None
-        self._conversion: Note | None = None
-        self._subkeys = 0
 
     def begin(self, operation: str) -> Note:
         """The step is published from the first call of the result, which any thread may make."""
@@ -62,20 +59,7 @@ class Steps:
             )
             self._restore(sum(read), sum(totals) if all(totals) else None)
 
-    def begin_conversion(self) -> None:
-        """The workers are about to attach to regions, which may be an earlier release's."""
-        self._subkeys = subkeys_left(self._directory.current.instance)
-        if self._subkeys:
-            self._log.info("converting large collections", subkeys=self._subkeys)
-            self._conversion = self.begin("conversion")
-
-    def follow_conversion(self) -> None:
-        """A worker cannot report while it converts, but its region's header counts down."""
-        if self._conversion is not None:
-            left = subkeys_left(self._directory.current.instance)
-            self._conversion(max(0, self._subkeys - left), self._subkeys)
-
     def end(self) -> None:
         """The instance serves, or its start was interrupted."""
-        self._restore = self._conversion = None
+        self._restore = None
         self._directory.store_progress(0)

@@ -165,7 +165,7 @@ def _look_at(fd: int, kind: RegionKind) -> dict[str, Any] | None:
         return None
     if kind == "data":
         return dict(_engine.region_info(fd))
-    newest = _engine.LONG_NAMES_LOG_VERSION if kind == "log" else _engine.TREE_LAYOUT_VERSION
+    newest = _engine.LOG_VERSION if kind == "log" else _engine.TREE_LAYOUT_VERSION
     if not _engine.LAYOUT_VERSION <= layout <= newest:
         raise _engine.LayoutMismatch(f"layout version {layout}, this release needs {newest}")
     return None

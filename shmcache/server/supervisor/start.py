@@ -57,7 +57,6 @@ from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
 from .security_findings import doubtful_passwords, missing_files
 from .sizing import existing_sizes
 from .startup_data.capacity import with_capacity
-from .startup_data.conversion import check_room, unconverted
 from .startup_data.data_source import (
     add_region,
     begin_worker,
@@ -167,14 +166,12 @@ def _run(config: Config, launch: Launch | None) -> int:
         if launch and is_local_only(config) and not begins[RELAY]:
             begins[ROUTER] = begins[HUB] = False
         if joined is not None and joined.is_sharded:
-            directory.mark_sharded()
+            directory.update(is_sharded=True)
         with uninterrupted():
             children = {kind: [Child(kind, each, number) for number, each in enumerate(settings[kind])] for kind in KINDS}
 
         if found.restore is not None:
             steps.begin_restore()
-        elif found.warm:
-            steps.begin_conversion()
 
         def announce(keys: int, lacks_data: str) -> None:
             warning = _warn_of_last_stop(config, bool(found.warm), log)
@@ -343,8 +340,6 @@ def _check_space(config: Config, plan: Plan, other_processes: int, limit_bytes: 
         space.f_blocks * space.f_frsize,
         space.f_bavail * space.f_frsize + own,
     )
-    if not config.instance.cold:
-        check_room(unconverted(plan.instance), space.f_bavail * space.f_frsize)
     if warning:
         log.warning("low free space in /dev/shm", detail=warning)
     demand = Demand(config.memory.memory, plan.workers * plan.log_bytes, plan.workers, other_processes, not config.memory.policy.startswith("allkeys"))

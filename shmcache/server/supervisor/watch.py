@@ -20,7 +20,6 @@ from ...limits import (
     WORKERS_HEAD_START_S,
 )
 from ...protocol.attach import has_served_slots
-from ...protocol.releases import OLDER, RELEASE
 from ...protocol.shm.directory import DirectoryWriter, Trait, traits_of
 from ...protocol.shm.held import HELD, NAMES_REMOVED
 from ...protocol.shm.progress import read_progress
@@ -135,7 +134,6 @@ class Supervisor:
             while not self._signals:
                 self._step(min(_LOOP_S_MAX, self._watchdog.wait_s(), self._balancer.wait_s()))
                 self._steps.follow_restore()
-                self._steps.follow_conversion()
                 self._balancer.look()
                 give_way()
                 self._kill_stalled_workers()
@@ -165,12 +163,12 @@ class Supervisor:
             self._log.error("worker makes no progress, replacing it", role=worker.role, pid=worker.pid)
 
     def _mark_sharded(self) -> None:
-        """The agent has stored served slots: the directory must keep out clients of earlier releases."""
+        """The agent has stored served slots: clients learn from the directory that the node is sharded."""
         snapshot = self._directory.current
         if self._config.cluster.cluster and not snapshot.is_sharded:
             with contextlib.suppress(ShmcacheError, OSError):
                 if has_served_slots(snapshot.instance):
-                    self._directory.mark_sharded()
+                    self._directory.update(is_sharded=True)
 
     def _abandon(self) -> int:
         """A successor may run already, whose sockets an ordered stop would remove."""
@@ -440,15 +438,14 @@ class Supervisor:
             shard = self._workers.index(child)
             # From here on the region is formatted, and holds the options in force with their live changes.
             child.change(create=False, apply_options=False)
-            if report.get("moves_memory"):
-                self._balancer.note_ready(shard, draws=report.get("pools_memory", False))
+            if child.settings.moves_memory:
+                self._balancer.note_ready(shard)
             endpoint = child.settings.endpoints[0]
             self._keys[shard] = report["recovery"].get("keys", 0)
             self._directory.update_shard(
                 shard,
                 generation=report["generation"],
                 state="serving",
-                release=min(RELEASE, report.get("release", OLDER)),
                 endpoints=(endpoint, line_endpoint(endpoint)),
             )
             if all(worker.ready for worker in self._workers):

@@ -48,7 +48,7 @@ class Admission:
         if is_learnable and encoded not in self._learned and len(self._learned) < HELD_QUEUES_MAX:
             self._learned.add(encoded)
             self._lines.learn(encoded, meaning)
-        refusal = self._replicating.refuse(header.flags, header.slot, options)
+        refusal = self._replicating.refuse(header.flags, options)
         run = partial(self._lines.submit, self._owner, message, batch, meaning, refusal)
         job = self._waiters.execute(message, run, ticket)
         if job is not None:
@@ -60,7 +60,7 @@ class Admission:
         """Continue a batch that has waited for room. False if it waits again."""
         header = frames.unpack_header(message[-2])
         options = split_options(message[-1])[0] if message[-1] else {}
-        refusal = self._replicating.refuse(header.flags, header.slot, options)
+        refusal = self._replicating.refuse(header.flags, options)
         is_done = self._lines.resume(self._owner, message, job, (may_evict, may_borrow), refusal)
         self._doors.flush()
         return is_done
@@ -75,9 +75,9 @@ class Admission:
         self._doors.flush()
         return is_admitted
 
-    def hold(self, message: Message, body: bytes | str, options: dict[str, Any], *, needs_disk: bool) -> None:
-        """Answer a control call when the replicas and the disk have the whole log (`Lines.hold`)."""
-        self._lines.hold(self._owner, message, body, self._ack(options), needs_disk)
+    def count_acks(self, message: Message, options: dict[str, Any]) -> None:
+        """Answer the control call `wait` when the replicas have the whole log, or at its timeout."""
+        self._lines.count_acks(self._owner, message, self._ack(options))
         self.review()
 
     def _ack(self, options: dict[str, Any]) -> tuple[int, int | None]:

@@ -31,14 +31,12 @@ from ..common.stats import worker_stats
 from .administration import Administration
 from .admission import Admission
 from .borrowing import Borrower
-from .client_transactions import CALLS as TRANSACTION_CALLS
-from .client_transactions import ClientParts, is_ending
 from .limit import Limit
 from .listener import Doors, Message
 from .owner_calls import answer_owner_call
 from .peers import PeerCalls
-from .prepared_parts import Aside
-from .replication import Replicating, split_options
+from .prepared_parts import Aside, Preparing
+from .replication import Replicating
 from .room_waits import Handlers, RoomWaits
 from .scripts import enable_scripts
 from .waiters import Waiters
@@ -58,7 +56,7 @@ class Service:
         self._doors = Doors(owner, settings, log)
         self._replicating = Replicating(owner, settings, self._doors, log)
         self._scripts = enable_scripts(owner, directory, settings, log)
-        self._preparing = ClientParts(owner, self._scripts, self._replicating, settings, log)
+        self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
         self._limit = limit
         limit.listen(self._doors.watch)
@@ -209,13 +207,11 @@ class Service:
             call, arguments = codec.decode_control(message[-1])
             if call == "wait":
                 wishes = {"ack": arguments["replicas"], "ack_timeout_ms": arguments["timeout_ms"]}
-                return self._admission.hold(message, "count", wishes, needs_disk=False)
+                return self._admission.count_acks(message, wishes)
             if call == "borrow":
                 return self._borrower.borrow(*_engine.take_asked_shortage(self._owner), partial(self._reply, message, header))
             if call == "administer":
                 return self._administer(message, header, arguments)
-            if call in TRANSACTION_CALLS:
-                return self._part(call, message, header, arguments)
             result = self._relay_call(call, arguments) if call in RELAY_CALLS else self._call(call, arguments)
         except _engine.CommandError as error:
             code, text = (error.code, error.message) if call in RELAY_CALLS else ("PROTOCOL", str(error))
@@ -256,33 +252,8 @@ class Service:
         self._administration.begin(list(map(str, arguments["words"])), is_local, reply)
 
     # --- transactions over several shards -----------------------------------------------------------
-    def _part(self, call: str, message: Message, header: frames.Header, arguments: dict[str, Any]) -> None:
-        """A call about this shard's part of a transaction. Raises what `ClientParts` does."""
-        preparing, replicating = self._preparing, self._replicating
-        if call == "prepare":
-            # The part needs the primary lease like a batch with its flags.
-            as_batch = frames.pack_header(int(arguments["flags"]) & frames.READ_ONLY, header.slot, 0, header.request_id)
-            if not self._admission.admits_call([*message[:-2], as_batch, b""]):
-                return None
-            found = preparing.prepare(header.slot, arguments)
-            if isinstance(found, tuple):
-                return self._refuse(message[:-2], header, *found)
-            self._reply(message, header, found)
-            return self._hold_shard()
-        if call == "abandon":
-            return self._reply(message, header, preparing.abandon(arguments))
-        options = split_options(arguments["options"])[0] if arguments["options"] else {}
-        waits = replicating.ack_of(options) != 0 or replicating.disk.holds
-        is_committed = preparing.decide(arguments) if call == "decide" else preparing.commit(arguments)
-        if call == "decide" and is_committed:
-            # Its reply needs the primary lease, but waits for nobody, because the other shards wait for it. Who must wait asks again, by `commit`.
-            return self._admission.hold(message, codec.encode_results([[True, waits]]), {"ack": 0}, needs_disk=False)
-        if is_committed and waits:
-            return self._admission.hold(message, codec.encode_results([True]), options, needs_disk=True)
-        return self._reply(message, header, [is_committed, waits] if call == "decide" else is_committed)
-
     def _hold_shard(self) -> None:
-        """As long as a part is held only what ends it is answered; all else waits, in its order."""
+        """All messages wait, in their order, until the held part has ended."""
         preparing = self._preparing
         while preparing.token:
             wait_ms = preparing.wait_ms()
@@ -290,11 +261,7 @@ class Service:
                 preparing.look()
                 continue
             message = self._doors.next(wait_ms, _engine.LINES_HELD)
-            if message is None:
-                continue
-            if is_ending(message):
-                self._answer(message)
-            elif not self._aside.add(message):
+            if message is not None and not self._aside.add(message):
                 self._unavailable(message, "the shard is locked by a transaction; not executed")
 
     def _call(self, call: str, arguments: dict[str, Any]) -> Any:

@@ -26,10 +26,10 @@ def answer_owner_call(owner: _engine.Owner, call: str, arguments: dict[str, Any]
         return owner.ticks_ms()
     if call == "collection_keys":
         return owner.collection_keys(
-            arguments["ids"][:SURVEY_IDS_MAX], arguments.get("slots"), SURVEY_KEYS_BYTES_MAX
+            arguments["ids"][:SURVEY_IDS_MAX], arguments["slots"], SURVEY_KEYS_BYTES_MAX
         )
     if call == "collection_size":
-        return list(owner.collection_size(arguments["id"], arguments.get("slot")) or ())
+        return list(owner.collection_size(arguments["id"], arguments["slot"]) or ())
     if call == "spare":
         duration_ms = min(arguments["duration_ms"], int(ROOM_WAIT_S_MAX * 1000))
         return _engine.spare_keys(

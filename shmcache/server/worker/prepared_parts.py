@@ -33,8 +33,6 @@ class Preparing:
     ) -> None:
         self._owner, self._scripts, self._replicating, self._log = owner, scripts, replicating, log
         self._settings = settings
-        self._instance: str = settings.instance
-        self._shard: int = settings.shard
         self.token = 0
         """Of what is held; 0: nothing is."""
         self._decider = 0
@@ -53,7 +51,7 @@ class Preparing:
     def look(self) -> None:
         """The coordinator may be gone: end the part if that is due."""
         now = time.monotonic()
-        if self._decider == self._shard:
+        if self._decider == self._settings.shard:
             return self._end(False)
         outcome = outcome_of_part(self._settings, self._decider, self.token, self._held_until, self._log)
         if outcome is None:
@@ -66,9 +64,6 @@ class Preparing:
             self._owner.commit_prepared()
         else:
             self._owner.abandon_prepared()
-        self._ended(commits)
-
-    def _ended(self, is_committed: bool) -> None:
         self.token = 0
         self._scripts.send_messages()
         self._replicating.ring_tailers()

@@ -6,7 +6,6 @@ from typing import Any
 from ... import _engine
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
-from ...protocol.releases import RELEASE
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import opened
@@ -46,7 +45,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         open_libraries(owner, settings)
         loaded = restore_shard(owner, settings, slots, log)
         log_libraries(owner, log, is_new=settings.create)
-        if settings.pools_memory:
+        if settings.moves_memory:
             owner.join_pool(peers)
         prepare_for_peers(owner, settings)
     except (_engine.EngineError, ShmcacheError, OSError) as error:
@@ -78,8 +77,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     with board_row(owner, settings, log) as bell:
         if bell is not None:
             service.hear_claims(bell)
-        memory = {"moves_memory": settings.moves_memory, "pools_memory": settings.pools_memory}
-        report(settings, ready=True, generation=owner.generation, recovery=recovery, release=RELEASE, **memory)
+        report(settings, ready=True, generation=owner.generation, recovery=recovery)
         log.debug("worker ready", **recovery)
         if not settings.create:
             owner.await_permit_holders()

@@ -19,8 +19,9 @@ from .import_lock import ImportLock
 from .listener import Doors
 from .scripts import log_libraries
 
-_NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp", "reply_bytes"})
+_NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "reply_bytes"})
 """Options that are whole numbers: checked before anything is executed."""
+_OPTIONS: Final = _NUMBERS | {"ack", "import"}
 
 Refusal = tuple[str, str]
 """Code and text."""
@@ -73,7 +74,7 @@ class Replicating:
     @property
     def mode(self) -> int:
         """What the engine may do with plain batches by itself at this moment (`_engine.Lines.serve`)."""
-        is_open = not self.import_lock.sees_writes and self.refuse(0, 0, {}) is None
+        is_open = not self.import_lock.sees_writes and self.refuse(0, {}) is None
         return _engine.LINES_ANSWER if is_open else _engine.LINES_PASS
 
     def _open_region(self) -> None:
@@ -88,7 +89,7 @@ class Replicating:
             self._owner.follow_syncs(self._acks)
 
     # --- before a batch -----------------------------------------------------------------------------
-    def refuse(self, flags: int, slot: int, options: dict[str, Any]) -> Refusal | None:
+    def refuse(self, flags: int, options: dict[str, Any]) -> Refusal | None:
         """Why a batch must not be executed now; None if it may."""
         if self._is_catching_up:
             return "UNAVAILABLE", "this peer is catching up with the others; not executed"
@@ -102,20 +103,14 @@ class Replicating:
             if refusal := self.import_lock.refuse(options):
                 return refusal
         staleness_ms = options.get("max_staleness_ms")
-        after = options.get("after_stamp")
-        if staleness_ms is None and after is None:
-            return None
         region = self._region
-        if region is None or not (region.word(Word.IS_REPLICA) or self._cluster):
+        if staleness_ms is None or region is None or not (region.word(Word.IS_REPLICA) or self._cluster):
             return None
-        if staleness_ms is not None:
-            age_ms = time.time_ns() // 1_000_000 - region.word(Word.CURRENT_AS_OF_MS)
-            if self._cluster is not None:
-                age_ms = min(age_ms, self._cluster.lease_age_us() // 1000)
-            if age_ms > staleness_ms:
-                return "STALE", f"this replica is {age_ms} ms behind; max_staleness allows {staleness_ms} ms"
-        if after is not None and region.word(Word.IS_REPLICA) and not region.has_arrived(slot, after):
-            return "UNAVAILABLE", "the write has not arrived at this replica yet"
+        age_ms = time.time_ns() // 1_000_000 - region.word(Word.CURRENT_AS_OF_MS)
+        if self._cluster is not None:
+            age_ms = min(age_ms, self._cluster.lease_age_us() // 1000)
+        if age_ms > staleness_ms:
+            return "STALE", f"this replica is {age_ms} ms behind; max_staleness allows {staleness_ms} ms"
         return None
 
     def _lacks_replicas(self) -> bool:
@@ -275,6 +270,8 @@ def split_options(payload: bytes) -> tuple[dict[str, Any], bytes]:
     if payload.startswith(encoded):
         return options, payload[len(encoded) :]
     options, size = codec.decode_options(payload)
+    if unknown := options.keys() - _OPTIONS:
+        raise ProtocolError(f"unknown request option {min(unknown)[:40]!r}")
     for name in _NUMBERS & options.keys():
         if type(options[name]) is not int or options[name] < 0:
             raise ProtocolError(f"the option {name} is {options[name]!r}, not a number")

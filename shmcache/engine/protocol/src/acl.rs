@@ -62,20 +62,13 @@ impl Selector {
         if begins_with_all {
             commands.iter_mut().for_each(|word| *word = !*word);
         }
-        let (mut first_args, mut channels, mut names_all) = (Vec::new(), Vec::new(), false);
+        let (mut first_args, mut channels) = (Vec::new(), Vec::new());
         for _ in 0..decode::read_map_len(data).ok()? {
             let (name, words) = (text(data)?, list(data, |data| text(data).map(<[u8]>::to_vec))?);
             match ROWS.by_name.get(name) {
                 Some(&number) => first_args.push((number, words)),
                 None if name == b"&" => channels = words,
-                None => names_all |= name == b"*",
-            }
-        }
-        if !names_all {
-            // Earlier releases do not say whether these are allowed, and their scripts cannot call them.
-            let is_unnamed = |row: &Row| row.name == "swapdb" || row.name.starts_with("pubsub");
-            for (number, _) in ROWS.all.iter().enumerate().filter(|(_, row)| is_unnamed(row)) {
-                commands[number / 64] &= !(1 << (number % 64));
+                None => {}
             }
         }
         let keys = match data.strip_prefix(&[0xc0]) {

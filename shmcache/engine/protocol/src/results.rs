@@ -1,7 +1,5 @@
 //! Reads the msgpack results that workers and the hub write (`reply.rs`).
 
-mod compat;
-
 use crate::reply::{ERROR_EXTENSION, REASON_FIELD};
 use crate::{Fail, Reason};
 use rmp::Marker;
@@ -71,7 +69,7 @@ impl<'a> Results<'a> {
                     .0
                     .strip_prefix(REASON_FIELD)
                     .and_then(|name| rmp::decode::read_str_from_slice(name).ok());
-                let reason = name.map_or_else(|| compat::reason_in(message), |(name, _)| Reason::named(name));
+                let reason = name.and_then(|(name, _)| Reason::named(name));
                 Ok(Value::Error(code, message, reason))
             }
             _ => Err(Malformed),

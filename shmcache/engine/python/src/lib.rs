@@ -138,8 +138,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     }
     module.add("DEBUG_BUILD", is_debug_build)?;
     module.add("HAS_ASSERTIONS", cfg!(debug_assertions))?;
-    export!(module.add, layout: LAYOUT_VERSION SHORT_LAYOUT_VERSION TREE_LAYOUT_VERSION);
-    export!(module.add, layout: LOG_VERSION LONG_NAMES_LOG_VERSION RECORDS_VERSION);
+    export!(module.add, layout: LAYOUT_VERSION TREE_LAYOUT_VERSION);
+    export!(module.add, layout: LOG_VERSION RECORDS_VERSION);
     export!(module.add, layout: SLOT_COUNT MAX_KEY_BYTES MAX_VALUE_BYTES MIN_MEMORY_BYTES);
     export!(module.add, decode: MAX_BATCH_COMMANDS MAX_TRANSACTION_COMMANDS);
     export!(module.add, batch: FLAG_TRANSACTION FLAG_READ_ONLY);

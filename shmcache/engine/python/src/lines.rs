@@ -31,7 +31,6 @@ use worker::commands::latencies::Latencies;
 use worker::owner::lease_table::SHARED_LINE;
 use worker::owner::ticks::Ticks;
 use worker::owner::Owner;
-use worker::serving::held::Body;
 use worker::serving::submitted::{Request, Submitted};
 use worker::serving::{Lines, Mode, Refusal, Route};
 
@@ -450,13 +449,9 @@ impl PyLines {
         Ok(())
     }
 
-    fn hold(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, body: &Bound<PyAny>, ack: PyAck, needs_disk: bool) -> PyResult<()> {
+    fn count_acks(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, ack: PyAck) -> PyResult<()> {
         let (route, header) = addressed(message)?;
-        let body = match body.extract() {
-            Ok("count") => Body::Count,
-            _ => Body::Payload(body.extract()?),
-        };
-        owner.parts().map(|(owner, _)| self.lines.hold(route, &header, body, self::ack(ack), needs_disk, owner))
+        owner.parts().map(|(owner, _)| self.lines.count_acks(route, &header, self::ack(ack), owner))
     }
 
     fn set_disk_path(&mut self, path: OsString) {

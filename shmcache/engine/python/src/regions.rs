@@ -182,7 +182,6 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
     for (name, value) in figures_in(&load) {
         dict.set_item(name, value)?;
     }
-    dict.set_item("has_short_headers", load(header::STAMP_BASE) != 0)?;
     dict.set_item("clean", load(header::CLEAN) == 1)?;
     dict.set_item("is_spread", load(header::IS_SPREAD) != 0)?;
     dict.set_item("is_replica", load(header::REPLICA) != 0)?;

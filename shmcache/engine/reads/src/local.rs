@@ -116,7 +116,7 @@ impl View for Local<'_> {
         });
         let found = found.map_err(|unread| self.fail(unread))?;
         self.confirm_trees(shard, syncs, found.is_err())?;
-        // Without a head of this kind, the region is of an earlier release, or the worker is changing the key.
+        // Without a head of this kind, the region is not converted yet, or the worker is changing the key.
         found.ok().flatten().flatten().ok_or(Busy)
     }
 

@@ -41,7 +41,7 @@ const SHARDS: u64 = 1024;
 pub const FSYNCS_AT: u64 = SHARDS / 2;
 /// A worker's number as a waiter is its shard. The threads of the Redis port follow.
 pub const FIRST_PORT_WAITER: u64 = SHARDS;
-/// With this waiter, an acknowledgement of any shard rings all waiting workers. Relays of earlier releases ignore that.
+/// With this waiter, an acknowledgement of any shard rings all waiting workers.
 pub const ALL_WORKERS: u64 = SHARDS - 1;
 pub const WAITERS: u64 = 2 * SHARDS;
 

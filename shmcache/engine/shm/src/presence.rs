@@ -1,13 +1,12 @@
 //! Places in a table of a shared region, each of one process: taken, and known to be free when that process has ended in any way.
 //!
 //! A process number alone tells little: it means another process in another pid namespace, and comes again. So who takes a place also holds a lock on
-//! its first byte, which the kernel ends with the last mapping of what was opened. Releases without such locks go by the number only.
+//! its first byte, which the kernel ends with the last mapping of what was opened. A process without /proc goes by the number only.
 
 use crate::memory::SharedMap;
 use crate::sync::Ordering;
 use crate::system::{self, Lock};
 use rustix::process::{test_kill_process, Pid};
-use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
 
@@ -67,11 +66,6 @@ pub fn is_locked(fd: BorrowedFd, at: u64) -> bool {
     !matches!(system::conflict(fd, at..at + 1, Lock::Write), Ok(None))
 }
 
-/// The start of some write lock that another open file has on these bytes.
-pub fn write_locked(fd: BorrowedFd, bytes: Range<u64>) -> Option<u64> {
-    system::conflict(fd, bytes, Lock::Read).ok()?
-}
-
 /// Whether who left this mark is certainly gone. Its lock may be held all the same, by a forked child that still maps the region.
 pub fn has_ended(mark: u64) -> bool {
     let (namespace_then, pid) = (mark >> 32, mark as u32 as u64);
@@ -118,7 +112,7 @@ mod tests {
         drop(map);
         assert!(!lives(Some(second.as_fd()), &other, 64));
         assert!(take(Some(second.as_fd()), &other, 64));
-        // Of a release without locks.
+        // Of a process without locks.
         other.store(128, std::process::id() as u64);
         assert!(!take(Some(second.as_fd()), &other, 128));
         other.store(128, 1 << 21);

@@ -3,7 +3,8 @@
 use crate::layout::SLOT_COUNT;
 
 /// CRC-16/XMODEM (polynomial 0x1021, initial value 0), the variant named in the Redis Cluster specification.
-/// Sixteen tables let eight bytes be taken at a time ("slicing-by-8", Kounavis and Berry 2005).
+/// Eight tables let eight bytes be taken at a time ("slicing-by-8", Kounavis and Berry 2005). The `crc` crate slices only
+/// from 16 bytes on, so it is slower for typical keys.
 const TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {

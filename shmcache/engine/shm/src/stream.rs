@@ -54,8 +54,6 @@ pub struct ShardStream {
     cursor: Option<u64>,
     /// Large values and trees of the buckets that were read. Each gets parts of its own.
     large: Vec<LargeValue>,
-    /// The value of `header::ELEMENTS` at the first part.
-    elements: Option<u64>,
     /// The log is due up to this position.
     log_due: u64,
     /// The bytes of log that were read, less those of parts.
@@ -79,7 +77,6 @@ impl ShardStream {
             libraries: None,
             cursor: Some(0),
             large: Vec::new(),
-            elements: None,
             log_due: 0,
             log_lead: 0,
             is_complete: false,
@@ -192,7 +189,6 @@ impl ShardStream {
             self.libraries = None;
             return Ok(out.len());
         }
-        self.check_elements(reader)?;
         if let Some((start, _)) = &mut self.scope.within {
             *start = reader.released_to().max(*start);
         }
@@ -206,7 +202,6 @@ impl ShardStream {
             let (next, skipped_bytes) = reader.copy_buckets(cursor, room.min(PART_BYTES), &self.scope, out, &mut self.large)?;
             (self.cursor, work) = ((next != 0).then_some(next), skipped_bytes);
         }
-        self.check_elements(reader)?;
         frame.keys += count_keys(&out[start..]);
         if std::mem::take(&mut self.owes_flushes) {
             // Read after the part, they include each flush that it has seen. The log may no longer have them.
@@ -219,18 +214,6 @@ impl ShardStream {
         work += out.len() - start;
         self.log_lead -= work as i64;
         Ok(work)
-    }
-
-    /// A walk could miss an element that moves from the index into a tree. So it waits for a conversion that has begun, and
-    /// fails if one begins later.
-    fn check_elements(&mut self, reader: &ShardReader) -> Result<(), Unread> {
-        let now = reader.header_acquire(header::ELEMENTS);
-        if self.elements.is_none() && now == header::ELEMENTS_MOVING && self.scope.within.is_none() {
-            return Err(Unread::Busy);
-        }
-        (*self.elements.get_or_insert(now) == now)
-            .then_some(())
-            .ok_or(Unread::Retired)
     }
 
     /// Returns the bytes that it has read.

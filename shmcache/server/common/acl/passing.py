@@ -6,8 +6,8 @@ release does not know is treated as Redis treats one of a new module.
 
     msgpack [[begins with +@all, [command], {command: [first argument]}, null or [[pattern, kind]]]]     null: all keys
 
-Channels stand among the first arguments, as those of a command `&`. A command `*` there says that the list covers
-all commands; in earlier releases it covers only those that their scripts can call.
+Channels stand among the first arguments, as those of a command `&`. A command `*` there tells a primary of 0.4.0
+that the list covers all commands.
 """
 
 from collections.abc import Sequence

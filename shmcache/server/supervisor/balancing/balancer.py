@@ -70,9 +70,9 @@ class Balancer:
     def wait_s(self) -> float:
         return self._due - time.monotonic()
 
-    def note_ready(self, number: int, *, draws: bool) -> None:
+    def note_ready(self, number: int) -> None:
         """A worker takes orders. At a start, the limits are divided as soon as all of them do."""
-        self._workers[number].takes_orders, self._workers[number].draws = True, draws
+        self._workers[number].takes_orders = self._workers[number].draws = True
         if all(worker.child.was_ready for worker in self._workers):
             self._due = 0.0
             self.look()

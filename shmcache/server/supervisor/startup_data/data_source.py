@@ -36,6 +36,7 @@ from ..node_names import restore_url
 from ..plan import Plan
 from ..progress import Steps
 from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
+from .conversion import convert, unconverted
 from .file_check import check_files, check_fit
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory
 from .resharding import repair, reshard, undo_half_set_aside
@@ -125,7 +126,6 @@ class _Executor:
             replica_of=config.replication.replica_of,
             in_cluster=self._joined is not None,
             has_new_slots=self._forbidden is not None,
-            needs_long_headers=config.memory.layout == 1,
             always_syncs=config.persistence.aof == "always",
         )
 
@@ -146,7 +146,7 @@ class _Executor:
             shard_counts=tuple(info["shards"] for info in infos),
             has_keys=any(info["keys"] for info in infos),
             fits=all(fits(item, plan.table, plan.capacity_bytes_min) for item in self._shards),
-            has_short_headers=any(info["has_short_headers"] for info in infos),
+            needs_conversion=bool(unconverted(self._shards)),
         )
         return survey_memory(plan.instance, memory) if numbers else memory
 
@@ -176,6 +176,8 @@ class _Executor:
             case Step.CHECK_NODE:
                 assert joined is not None
                 check_partial_data(config, start, joined)
+            case Step.CONVERT_REGIONS:
+                convert(config, plan, self._shards, log, self._steps.begin("conversion"))
             case Step.CHECK_SLOTS:
                 assert self._forbidden is not None
                 repair(config, plan, self._shards, log)

@@ -70,10 +70,12 @@ def repair(config: Config, plan: Plan, found: list[Leftover], log: Any, *, finis
     """What a worker does first after a crash: nothing else reads the region's journal. `finishes_sweeps`: no worker will get these regions."""
     for item in found:
         if item.shard < SHARDS_MAX and not _info(item)["clean"]:
-            _repair(replace(worker_settings(config, plan, 0), shard=item.shard, create=False, data_dir=""), log, finishes_sweeps)
+            attach_once(config, plan, item.shard, log, finishes_sweeps=finishes_sweeps)
 
 
-def _repair(settings: WorkerSettings, log: Any, finishes_sweeps: bool) -> None:
+def attach_once(config: Config, plan: Plan, shard: int, log: Any, *, finishes_sweeps: bool = False) -> None:
+    """Attach to a shard's regions, which repairs and converts them, and close them. Raises EngineError."""
+    settings = replace(worker_settings(config, plan, 0), shard=shard, create=False, data_dir="")
     fds = open_regions(settings)
     try:
         owner = _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log))

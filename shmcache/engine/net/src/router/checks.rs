@@ -1,6 +1,7 @@
 //! What the router refuses before it looks at a request's commands, and which requests are special. No I/O.
 
 use super::message::Request;
+use super::sessions::is_token;
 use super::View;
 use protocol::decode::{Batch, Decoder};
 use protocol::lines::header as fields;
@@ -9,7 +10,7 @@ use protocol::reply::Sink;
 use protocol::{resolve, Args, Fail};
 use shm::clock::{boot_us, monotonic_us};
 use shm::layout::MAX_KEY_BYTES;
-use shm::served::{LEASE_UNTIL_AT, SERVED_SERIAL_AT};
+use shm::served::LEASE_UNTIL_AT;
 
 // A plan tag, which `protocol/wire/plans.py` draws.
 const MARK: u32 = 0xff << 24;
@@ -69,6 +70,12 @@ pub fn refusal(view: &View, request: &Request) -> Option<Fail> {
     if let Some(text) = envelope.and_then(|envelope| envelope_refusal(view, envelope)) {
         return Some(Fail::new("UNAVAILABLE", text));
     }
+    // Such a sender may repeat a write or take one replica set's keys for all, and would get wrong results.
+    let tag = fields::epoch(&request.header);
+    if tag != 0 && request.flags() & fields::CONTROL == 0 && !is_token(&request.route.client) {
+        let text = "the header's epoch must be 0 outside a session. If this is a shmcache client, upgrade it";
+        return Some(Fail::new("RELEASE", text));
+    }
     let is_forwarded = view.forwards && request.may_write();
     let plan = Plan {
         epoch: view.cluster.as_ref().map(|cluster| cluster.epoch),
@@ -77,20 +84,17 @@ pub fn refusal(view: &View, request: &Request) -> Option<Fail> {
         is_forwarded,
         is_direct: request.route.hops.is_empty(),
     };
-    plan_refusal(fields::epoch(&request.header), &plan)
+    plan_refusal(tag, &plan)
 }
 
-/// Control calls; in a cluster also reads without the primary lease, and requests that know nothing of several sets.
+/// Control calls; in a cluster also reads without the primary lease.
 pub fn needs_python(view: &View, request: &Request) -> bool {
     if request.flags() & fields::CONTROL != 0 {
         return true;
     }
     let Some(cluster) = &view.cluster else { return false };
-    let (epoch, word) = (fields::epoch(&request.header), |at| {
-        cluster.region.as_ref().map_or(0, |region| region.word(at))
-    });
-    let is_unleased = request.flags() & fields::READ_ONLY != 0 && !cluster.is_replica && boot_us() >= word(LEASE_UNTIL_AT);
-    is_unleased || epoch != 0 && epoch & MARK != MARK && word(SERVED_SERIAL_AT) != 0
+    let lease_until_us = || cluster.region.as_ref().map_or(0, |region| region.word(LEASE_UNTIL_AT));
+    request.flags() & fields::READ_ONLY != 0 && !cluster.is_replica && boot_us() >= lease_until_us()
 }
 
 /// Whether it is a LEASE or SET that may wait at its worker (docs/internals/leases.md).
@@ -117,7 +121,7 @@ pub fn withdrawal(waiter: &Request) -> Option<Box<Request<'static>>> {
         words.iter().for_each(|word| payload.bytes(word));
         Some(())
     })?;
-    // With the waiter's id, it would count as a copy of the waiter.
+    // With the waiter's id, its reply would be taken for the waiter's.
     let mut header = fields::renumbered(waiter.header, !waiter.id());
     header[1] &= !fields::OPTIONS;
     header[16..].fill(0);

@@ -202,16 +202,16 @@ fn only_what_a_worker_never_took_is_refused_when_it_exits() {
     (2..4).for_each(|id| bench.write("c", id));
     bench.workers[0] = None;
     bench.routing.end_line(0);
-    assert_eq!(bench.replies(), ["c 2 UNAVAILABLE", "c 3 UNAVAILABLE"]);
+    assert_eq!(bench.replies(), ["c 1 OUTCOMEUNKNOWN", "c 2 UNAVAILABLE", "c 3 UNAVAILABLE"]);
     bench.assert_settled();
 }
 
 #[test]
-fn nothing_is_refused_that_a_running_worker_may_still_take() {
+fn what_a_running_worker_may_still_take_has_an_unknown_outcome() {
     let mut bench = Bench::new();
     bench.write("c", 1);
     bench.routing.end_line(0);
-    assert!(bench.replies().is_empty());
+    assert_eq!(bench.replies(), ["c 1 OUTCOMEUNKNOWN"]);
     bench.assert_settled();
 }
 
@@ -256,26 +256,22 @@ fn a_full_line_is_refused_and_not_waited_for() {
 }
 
 #[test]
-fn a_repeated_write_is_dropped_while_its_worker_has_it() {
+fn requests_with_one_id_are_each_executed_and_answered() {
     let mut bench = Bench::new();
-    [1, 1, 0, 0].into_iter().for_each(|id| bench.write("c", id));
-    assert_eq!(bench.taken(0).len(), 3);
-    bench.routing.end_line(0);
-    bench = bench.started();
-    bench.write("c", 1);
-    assert_eq!(bench.taken(0).len(), 1);
+    (0..3).for_each(|_| bench.write("c", 1));
+    bench.taken(0).iter().for_each(|request| bench.answer(request, EMPTY));
+    assert_eq!(bench.replies(), ["c 1 OK"; 3]);
+    bench.assert_settled();
 }
 
 #[test]
-fn a_repeated_read_counts_once() {
-    let mut bench = Bench::new();
-    (0..5).for_each(|_| bench.send("c", header(1, fields::READ_ONLY), EMPTY));
-    for request in bench.taken(0) {
-        assert_eq!(bench.routing.counts.outstanding, 1);
-        bench.answer(&request, EMPTY);
+fn a_request_with_an_epoch_needs_a_session() {
+    let (mut bench, mut tagged) = (Bench::new(), header(1, 0));
+    for tag in [7u32, 0xff << 24 | 2] {
+        tagged[4..8].copy_from_slice(&tag.to_le_bytes());
+        bench.send("c", tagged, EMPTY);
+        assert_eq!((bench.replies(), bench.taken(0).len()), (vec!["c 1 RELEASE".to_string()], 0));
     }
-    assert_eq!(bench.replies().len(), 5);
-    bench.assert_settled();
 }
 
 #[test]
@@ -296,7 +292,7 @@ fn waiters_have_a_limit_of_their_own() {
 fn no_request_overtakes_one_that_python_has() {
     let mut bench = Bench::new();
     bench.send("c", header(1, fields::CONTROL), EMPTY);
-    [2, 3, 4, 5, 6, 3].into_iter().for_each(|id| bench.write("c", id));
+    (2..7).for_each(|id| bench.write("c", id));
     bench.write("other", 1);
     assert!(!bench.routing.resume_clients());
     assert_eq!((bench.replies(), bench.taken(0).len()), (vec!["c 6 LIMIT".to_string()], 1));
@@ -381,7 +377,7 @@ fn a_forwarded_write_counts_only_at_the_primary_of_its_term_and_in_time() {
 }
 
 #[test]
-fn a_cluster_replica_forwards_one_copy_of_a_write() {
+fn a_replica_settles_forwarded_writes_that_share_an_id() {
     let mut bench = Bench::new();
     bench.routing.set_view(View {
         forwards: true,
@@ -389,7 +385,7 @@ fn a_cluster_replica_forwards_one_copy_of_a_write() {
     });
     [1, 1, 2].into_iter().for_each(|id| bench.forward(id, b""));
     let events = bench.shared.events.take();
-    assert_eq!(events.len(), 2);
+    assert_eq!(events.len(), 3);
     for event in events {
         let Event::Write(request) = event else { panic!("no write") };
         bench

@@ -93,7 +93,6 @@ pub fn format(memory: BorrowedFd) -> io::Result<()> {
     let map = SharedMap::fixed(memory, object_bytes(memory)?)?;
     map.store(line::LAYOUT_VERSION, LAYOUT_VERSION);
     map.store(line::HAS_NO_LEASES, 1);
-    map.store(line::TAKES_UNITS, 1);
     map.store(line::MAGIC, MAGIC_LINE);
     Ok(())
 }

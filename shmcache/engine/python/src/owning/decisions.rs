@@ -3,7 +3,6 @@
 use crate::convert::borrow_fd;
 use crate::errors::EngineError;
 use pyo3::prelude::*;
-use shm::layout::header;
 use shm::log::tailer::map_log;
 use worker::owner::Decisions;
 
@@ -36,6 +35,5 @@ impl PyDecisions {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add("MAX_DECISION_SHARDS", header::DECISION_COUNT)?;
     module.add_class::<PyDecisions>()
 }

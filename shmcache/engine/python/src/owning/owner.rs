@@ -11,6 +11,7 @@ use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use shm::layout::policy::Policy;
 use shm::layout::SLOT_COUNT;
 use shm::log::mark::Mark;
+use shm::parts::CollectionId;
 use shm::slots::SlotSet;
 use std::time::Duration;
 use worker::commands::latencies::Latencies;
@@ -159,11 +160,13 @@ impl PyOwner {
 
     #[staticmethod]
     #[pyo3(signature = (data_fd, hints_fd, log_fd, commit_prepared = false))]
-    fn attach(data_fd: i32, hints_fd: i32, log_fd: i32, commit_prepared: bool) -> PyResult<PyOwner> {
+    fn attach(py: Python, data_fd: i32, hints_fd: i32, log_fd: i32, commit_prepared: bool) -> PyResult<PyOwner> {
         let (data, hints, log) = (borrow_fd(&data_fd)?, borrow_fd(&hints_fd)?, borrow_fd(&log_fd)?);
         // Attaching checks what it costs little to check. What damage still trips over is found by an assertion: nothing that outlives the
         // panic was changed but the region, and that is refused.
-        let owner = std::panic::catch_unwind(|| Owner::attach_deciding(data, hints, log, commit_prepared))
+        // Other threads run meanwhile, because a start converts several old regions at once.
+        let owner = py
+            .detach(|| std::panic::catch_unwind(|| Owner::attach_deciding(data, hints, log, commit_prepared)))
             .map_err(|_| EngineError::new_err("the region is corrupt: attaching to it failed"))?
             .map_err(errors::own)?;
         Ok(PyOwner::wrap(owner))
@@ -314,11 +317,6 @@ impl PyOwner {
         Ok(self.get()?.prepared())
     }
 
-    #[getter]
-    fn resolved(&mut self) -> PyResult<Option<(u64, bool)>> {
-        Ok(self.get()?.resolved)
-    }
-
     #[pyo3(signature = (shards = Vec::new()))]
     fn commit_prepared(&mut self, shards: Vec<u64>) -> PyResult<()> {
         let owner = self.get()?;
@@ -425,11 +423,6 @@ impl PyOwner {
 
     fn signal_shortage(&mut self, eventfd: i32) -> PyResult<()> {
         self.get()?.signal_shortage(borrow_fd(&eventfd)?.try_clone_to_owned()?.into());
-        Ok(())
-    }
-
-    fn use_short_headers(&mut self) -> PyResult<()> {
-        self.get()?.use_short_headers();
         Ok(())
     }
 
@@ -624,10 +617,10 @@ impl PyOwner {
         Ok(self.get()?.ticks_ms())
     }
 
-    fn collection_keys(&mut self, ids: Vec<u64>, slots: Option<Vec<u16>>, max_bytes: usize) -> PyResult<Option<Vec<Option<&[u8]>>>> {
+    fn collection_keys(&mut self, ids: Vec<u64>, slots: Vec<u16>, max_bytes: usize) -> PyResult<Option<Vec<Option<&[u8]>>>> {
         let (owner, mut bytes) = (&*self.get()?, 0);
-        let ids = owner.collection_ids(&ids, slots.as_deref());
-        let keys = ids.into_iter().map(|id| owner.collection(id).map(|(_, key)| key));
+        let ids = ids.into_iter().zip(slots).map(|(id, slot)| CollectionId { slot, id });
+        let keys = ids.map(|id| owner.collection(id).map(|(_, key)| key));
         let fitting = keys.take_while(|key| {
             bytes += key.map_or(0, <[u8]>::len);
             bytes <= max_bytes
@@ -635,9 +628,9 @@ impl PyOwner {
         Ok((!owner.is_rebuilding()).then(|| fitting.collect()))
     }
 
-    fn collection_size(&mut self, id: u64, slot: Option<u16>) -> PyResult<Option<(u64, usize)>> {
+    fn collection_size(&mut self, id: u64, slot: u16) -> PyResult<Option<(u64, usize)>> {
         let owner = self.get()?;
-        let id = owner.collection_ids(&[id], slot.as_ref().map(std::slice::from_ref))[0];
+        let id = CollectionId { slot, id };
         Ok(if owner.is_rebuilding() { None } else { owner.collection_size(id) })
     }
 

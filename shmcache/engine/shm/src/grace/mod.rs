@@ -18,7 +18,7 @@
 //!          31                 16 15                  0
 //! shared  | times it became idle | lookups under way    |    any threads: atomic operations and a real fence
 //! ```
-//! A reader holds a *read* lock on its place. Readers of earlier releases hold a write lock or none.
+//! A reader holds a *read* lock on its place.
 
 pub mod period;
 pub mod registration;

@@ -1,35 +1,27 @@
 //! The owner's side of a grace period, and its note of what holds one up.
 //!
-//! Readers of earlier releases have no counters, so no period passes while there is a sign of one:
-//! * a write lock on a place (2663ed6), which forked children and other pid namespaces cannot hide;
-//! * a place without a lock whose process lives (fa4f0f5);
-//! * recent reads in a place without a lock: by a client of fa4f0f5 in another pid namespace, or by its orphaned child;
-//! * a recent request for hot keys by an observer of 2663ed6, which has no place (`Hints::take_sample_requests`).
+//! A reader without /proc or file locks has no lock on its place, so no period passes while its process lives.
 
-use super::registration::recent_reads;
 use super::{barrier, Busy};
 use crate::clock::now_ms;
 use crate::layout::hints;
 use crate::memory::SharedMap;
 use crate::presence;
 use std::os::fd::BorrowedFd;
-use std::time::{Duration, Instant};
 
-/// A reader that shows only by its activity counts as gone after this long without any.
-const QUIET: Duration = Duration::from_secs(10);
 /// The note of a blocker is out of date unless the owner has confirmed it within this time.
 const NOTE_LIFE_MS: u64 = 5000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reason {
     InLookup = 1,
-    OlderReader,
+    UnlockedReader,
     NoBarrier,
 }
 
 const REASONS: [(Reason, &str); 3] = [
     (Reason::InLookup, "lookup"),
-    (Reason::OlderReader, "older reader"),
+    (Reason::UnlockedReader, "unlocked reader"),
     (Reason::NoBarrier, "no barrier"),
 ];
 
@@ -77,39 +69,14 @@ impl Period {
             .first()
             .map(|&(place, _)| (Reason::InLookup, map.load(place + hints::CLIENT_PID)))
     }
-}
-
-/// What the owner remembers of readers without counters.
-#[derive(Default)]
-pub struct Watch {
-    /// The sum of `recent_reads` over the places without a lock.
-    unlocked_reads: u64,
-    active_at: Option<Instant>,
-}
-
-impl Watch {
-    pub fn note_activity(&mut self) {
-        self.active_at = Some(Instant::now());
-    }
-
-    /// The pid of a reader without counters, or 0 if only its activity shows.
-    fn older_reader(&mut self, object: BorrowedFd, map: &SharedMap) -> Option<u64> {
-        let pid = |place| map.load(place + hints::CLIENT_PID);
-        let unlocked = || hints::client_places().filter(|&place| !presence::has_locked(map, place));
-        let reads = unlocked().fold(0, |sum, place| recent_reads(map, place).wrapping_add(sum));
-        if reads > std::mem::replace(&mut self.unlocked_reads, reads) {
-            self.note_activity();
-        }
-        let locked = presence::write_locked(object, hints::CLIENTS_AT..hints::MARKS_AT);
-        let place = locked.and_then(|at| hints::client_places().find(|&place| place == at));
-        let place = place.or_else(|| unlocked().find(|&place| presence::lives(None, map, place)));
-        place.map(pid).or(self.active_at.filter(|at| at.elapsed() < QUIET).map(|_| 0))
-    }
 
     /// Whether no reader can still be on its way into the period's memory. If one can, the hints say why.
-    pub fn has_passed(&mut self, period: &mut Period, object: BorrowedFd, map: &SharedMap) -> bool {
-        let older = self.older_reader(object, map).map(|pid| (Reason::OlderReader, pid));
-        let blocker = older.or_else(|| period.blocker(object, map));
+    pub fn has_passed(&mut self, object: BorrowedFd, map: &SharedMap) -> bool {
+        let is_unlocked = |&place: &u64| !presence::has_locked(map, place) && presence::lives(None, map, place);
+        let blocker = match hints::client_places().find(is_unlocked) {
+            Some(place) => Some((Reason::UnlockedReader, map.load(place + hints::CLIENT_PID))),
+            None => self.blocker(object, map),
+        };
         let note = blocker.map_or(0, |(reason, pid)| (reason as u64) << 32 | pid as u32 as u64);
         if map.load(hints::BLOCKER) != note || !is_confirmed(|at| map.load(at)) {
             map.store(hints::BLOCKED_SINCE_MS, now_ms());

@@ -54,7 +54,7 @@ impl Drop for Guard<'_> {
     }
 }
 
-/// Hits and misses in a place since a reader of this release has taken or left it.
+/// Hits and misses in a place since a reader has taken or left it.
 pub fn recent_reads(map: &SharedMap, place: u64) -> u64 {
     reads(map, place).saturating_sub(map.load(place + hints::CLIENT_READS_BEFORE))
 }
@@ -73,12 +73,8 @@ fn begin(map: &SharedMap, place: u64) {
 /// A place that no other process maps a lock for, so that its counters are this reader's alone.
 fn take_place(own: BorrowedFd, map: &SharedMap) -> Option<u64> {
     let lock = |place, kind| system::set_lock(own, place, kind).is_ok();
-    // Earlier releases share the last place when the table is full. The reads there and in the places that they have used
-    // may be the only sign of such a reader (`period.rs`), so these are taken last.
+    // Readers without locks share the last place when the table is full.
     let places = || hints::client_places().take(hints::CLIENTS as usize - 1);
-    let is_unused = |&place: &u64| {
-        presence::has_locked(map, place) || map.load(place + hints::CLIENT_PID) == 0 && recent_reads(map, place) == 0
-    };
     // An attempt on a taken place is a system call that passes all locks. So only a few are tried before the vacant ones.
     let is_vacant = |&place: &u64| map.load(place + hints::CLIENT_PID) == 0;
     let taken = places().take_while(|place| !is_vacant(place)).count();
@@ -89,11 +85,9 @@ fn take_place(own: BorrowedFd, map: &SharedMap) -> Option<u64> {
         .take(ATTEMPTS_BEFORE_VACANT)
         .chain(places().filter(is_vacant));
     let in_turn = places().skip(first).chain(places().take(first));
-    let place = (quick
+    let place = quick
         .chain(in_turn)
-        .filter(is_unused)
-        .chain(places().filter(|place| !is_unused(place))))
-    .find(|&place| lock(place, Lock::Write) && presence::take(Some(own), map, place))?;
+        .find(|&place| lock(place, Lock::Write) && presence::take(Some(own), map, place))?;
     map.half(place + hints::CLIENT_SERIAL_LOOKUPS).set(0);
     map.half(place + hints::CLIENT_SHARED_LOOKUPS).set(0);
     begin(map, place);
@@ -111,7 +105,7 @@ fn join_common_place(own: BorrowedFd, map: &SharedMap) -> bool {
     system::set_lock(own, hints::COMMON_PLACE, Lock::Read).is_ok()
 }
 
-/// Without /proc or locks. The owner takes such a reader for one of an earlier release.
+/// Without /proc or locks. The owner punches no memory while such a reader lives (`period.rs`).
 fn take_unlocked_place(map: &SharedMap) -> u64 {
     let place = hints::client_places().find(|&place| presence::take(None, map, place));
     place

@@ -3,8 +3,8 @@
 //! ```text
 //!   7  6      3 2      0
 //! +---+--------+--------+     age:  steps since the last use
-//! | u | age    | uses   |     uses: ticks in which the key was used again, 7 = 7 or more
-//! +---+--------+--------+     u:    a reader of an earlier release has replaced the mark, and not counted its hit
+//! | - | age    | uses   |     uses: ticks in which the key was used again, 7 = 7 or more
+//! +---+--------+--------+
 //! ```
 //! A hit on a mark of age 0 stores nothing. Each other mark has a counter of 32 bits, two in a word. There are eight
 //! copies of the counters, so that readers seldom share a cache line. They fill the rest of the hints' header page,
@@ -17,10 +17,8 @@ pub const AGES: usize = 16;
 pub const USES: usize = 8;
 pub const MARKS: usize = AGES * USES;
 
-const UNCOUNTED: u8 = MARKS as u8;
-/// The value of `header::MARK_CLOCK` under this policy. No LRU clock has bit 8. Readers of earlier releases store the
-/// low byte at each hit: an uncounted mark of age 0 and one use.
-pub const DENSITY_CLOCK: u64 = 1 << 8 | UNCOUNTED as u64 | 1;
+/// The value of `header::MARK_CLOCK` under this policy. No LRU clock has bit 8.
+pub const DENSITY_CLOCK: u64 = 0x181;
 
 pub const COPIES: usize = 8;
 const COPY_BYTES: u64 = (MARKS - USES) as u64 * WORD / 2;
@@ -81,15 +79,10 @@ impl Hints {
         })
     }
 
-    /// Replace `count` marks by what the table has for them, and return how many were uncounted. A reader's mark may be
-    /// lost meanwhile.
-    pub fn translate_marks(&self, first_at: u64, count: u64, table: &[u8; MARKS]) -> u64 {
-        let mut uncounted = 0;
+    /// Replace `count` marks by what the table has for them. A reader's mark may be lost meanwhile.
+    pub fn translate_marks(&self, first_at: u64, count: u64, table: &[u8; MARKS]) {
         for at in first_at..first_at + count {
-            let mark = self.mark(at);
-            uncounted += u64::from(mark >= UNCOUNTED);
-            self.set_mark(at, table[index(mark)]);
+            self.set_mark(at, table[index(self.mark(at))]);
         }
-        uncounted
     }
 }

@@ -9,7 +9,7 @@
 
 pub mod density_mark;
 
-use crate::grace::period::{Period, Watch};
+use crate::grace::period::Period;
 use crate::grace::registration::recent_reads;
 use crate::layout::{hints, MAGIC_HINTS, PAGE_BYTES, TREE_LAYOUT_VERSION, WORD};
 use crate::memory::{format_object, object_bytes, SharedMap};
@@ -37,9 +37,8 @@ pub const SLOW_TO_READ_BYTES: u64 = 16 << 10;
 /// So many changes give a reader time before it has to ask again.
 const SPARED: u64 = 7;
 
-/// In layout 2, an observer of this release asks for draws by this bit of `hints::SAMPLES_WANTED`. So `samples::DRAWS_BIT` itself
-/// shows an observer of an earlier release, which has no counter (`grace/`).
-const COUNTED_DRAWS_BIT: usize = 32;
+/// An observer asks for draws by this bit of `hints::SAMPLES_WANTED`, because workers of 0.4.0 ignore `samples::DRAWS_BIT` there.
+const WANTS_DRAWS_BIT: usize = 32;
 
 pub struct Hints {
     map: SharedMap,
@@ -49,7 +48,6 @@ pub struct Hints {
     heap_marks_at: u64,
     /// The owner asks by it which clients live.
     object: Option<OwnedFd>,
-    watch: Watch,
 }
 
 /// Where the mark of the index word at `word_at` lies: a byte for each word from the first bucket on, buckets and overflow buckets alike.
@@ -81,7 +79,6 @@ impl Hints {
             committed_pages: HashSet::new(),
             heap_marks_at: u64::MAX,
             object: fd.try_clone_to_owned().ok(),
-            watch: Watch::default(),
         };
         hints.restore_header();
         Ok(hints)
@@ -101,7 +98,6 @@ impl Hints {
             committed_pages: HashSet::new(),
             heap_marks_at: u64::MAX,
             object: None,
-            watch: Watch::default(),
         })
     }
 
@@ -194,18 +190,14 @@ impl Hints {
         self.map.load(hints::SAMPLES_COMMITTED) == MAGIC_HINTS
     }
 
-    pub fn request_samples(&self, bit: usize, is_layout_2: bool) {
-        let bit = if bit == samples::DRAWS_BIT && is_layout_2 { COUNTED_DRAWS_BIT } else { bit };
+    pub fn request_samples(&self, bit: usize) {
+        let bit = if bit == samples::DRAWS_BIT { WANTS_DRAWS_BIT } else { bit };
         self.map.word(hints::SAMPLES_WANTED).fetch_or(1 << bit, Ordering::Relaxed);
     }
 
-    /// Observers of earlier releases get no draws in layout 2. So they fail, instead of reporting its hot keys as missing.
-    pub fn take_sample_requests(&mut self, is_layout_2: bool) -> u64 {
+    pub fn take_sample_requests(&self) -> u64 {
         let wanted = self.map.word(hints::SAMPLES_WANTED).swap(0, Ordering::Relaxed);
-        if wanted >> samples::DRAWS_BIT & 1 == 1 {
-            self.watch.note_activity();
-        }
-        wanted & u32::MAX as u64 & !(u64::from(is_layout_2) << samples::DRAWS_BIT) | (wanted >> COUNTED_DRAWS_BIT & 1) << samples::DRAWS_BIT
+        wanted & u32::MAX as u64 | (wanted >> WANTS_DRAWS_BIT & 1) << samples::DRAWS_BIT
     }
 
     /// For the owner, after it has made some memory unreachable.
@@ -214,8 +206,8 @@ impl Hints {
     }
 
     /// Whether that memory may be punched. It never waits.
-    pub fn has_passed(&mut self, period: &mut Period) -> bool {
-        (self.object.as_ref()).is_some_and(|object| self.watch.has_passed(period, object.as_fd(), &self.map))
+    pub fn has_passed(&self, period: &mut Period) -> bool {
+        (self.object.as_ref()).is_some_and(|object| period.has_passed(object.as_fd(), &self.map))
     }
 
     /// For a reader's `Registration`.

@@ -93,7 +93,7 @@ pub const TOMBSTONES: u64 = 392;
 pub const PARTS: u64 = 400;
 
 /// Bit 0: keys of other databases than 0 have been written since everything was dropped last (`databases.rs`).
-/// Bit 1: the node is sharded. With either bit, readers leave DBSIZE to the owner, also those of earlier releases.
+/// Bit 1: the node is sharded. With either bit, readers leave DBSIZE to the owner.
 pub const DATABASES: u64 = 408;
 
 /// Where the elements of large collections are. Below `ELEMENTS_MOVING`, each is an entry of the index, as in 0.3.0.

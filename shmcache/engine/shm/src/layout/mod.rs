@@ -51,20 +51,12 @@
 
 /// Version of everything in this file. A region of another version is refused, never guessed at.
 pub const LAYOUT_VERSION: u64 = 1;
-/// Version of a shard that may have short headers. Only its hints region says so: supervisors of earlier releases check that and
-/// refuse the shard, while their clients check only the data region and can still attach.
-pub const SHORT_LAYOUT_VERSION: u64 = 2;
-/// Version of a shard whose large collections are trees (`tree/`). Again only its hints region says so.
+/// Version of the hints region. It stands for the whole shard: 2 has added short headers, and 3 trees (`tree/`).
 pub const TREE_LAYOUT_VERSION: u64 = 3;
-/// Version of a log region that has records of kinds that version 1 does not know. One without them says 1.
-pub const LOG_VERSION: u64 = 2;
-/// What tailers and replicas declare that they can apply. 4: splices. The region keeps its version, so that earlier clients can
-/// tail it.
+/// Version of the log region. 2 has added patches and large groups, and 3 long names (`parts.rs`).
+pub const LOG_VERSION: u64 = 3;
+/// What tailers and replicas declare that they can apply. 4: splices.
 pub const RECORDS_VERSION: u64 = 4;
-/// The version that has added patches within groups.
-pub const GROUP_PATCHES_VERSION: u64 = 3;
-/// Version of the log region of a shard that has had long names (`parts.rs`). Workers and supervisors of earlier releases refuse it.
-pub const LONG_NAMES_LOG_VERSION: u64 = 3;
 pub const MAGIC_DATA: u64 = u64::from_le_bytes(*b"shmcDATA");
 pub const MAGIC_HINTS: u64 = u64::from_le_bytes(*b"shmcHINT");
 pub const MAGIC_LOG: u64 = u64::from_le_bytes(*b"shmc_LOG");
@@ -466,7 +458,7 @@ pub const EXTENT_PAGES: u64 = EXTENT_BYTES / PAGE_BYTES;
 /// Page table: one byte per heap page, the size class plus one at the first page of a slab, 0 elsewhere. Pages of large entries and free
 /// pages need no mark: the walk of the index finds the former, the rest is the latter.
 pub const NO_SLAB: u8 = 0;
-/// Layout 2: the page has no memory (`heap/pool.rs`). Owners of earlier releases refuse a page table with this mark.
+/// Layout 2: the page has no memory (`heap/pool.rs`).
 pub const HOLE: u8 = 255;
 /// The page is becoming a hole, or ceasing to be one. After a kill, the next owner punches it.
 pub const HOLE_CHANGING: u8 = 254;
@@ -500,7 +492,7 @@ pub mod hints {
     pub const CLIENT_MISSES: u64 = 16;
     pub const CLIENT_RETRIES: u64 = 24;
     pub const CLIENT_ATTACHED_MS: u64 = 32;
-    /// Two counters of 32 bits (`grace/`). Earlier releases keep the state of a random generator in this word.
+    /// Two counters of 32 bits (`grace/`).
     pub const CLIENT_SERIAL_LOOKUPS: u64 = 40;
     pub const CLIENT_SHARED_LOOKUPS: u64 = 44;
     /// Hits and misses of the place's former holders. (The word before is `presence::LOCKED`.)
@@ -553,7 +545,7 @@ pub mod log {
     pub const TAILER_SEEN_MS: u64 = 16;
     pub const TAILER_NAME: u64 = 24;
     pub const TAILER_NAME_BYTES: u64 = 24;
-    /// The newest version of the log that it reads; 0: the first. (The word before is `presence::LOCKED`.)
+    /// The newest version of records that it reads, which workers of 0.4.0 check. (The word before is `presence::LOCKED`.)
     pub const TAILER_READS: u64 = 56;
     /// See `log/summary.rs`.
     pub const SUMMARY_AT: u64 = 3072;

@@ -5,7 +5,7 @@
 //!                                 [ holder's pid  | largest lag, in bytes ]
 //! ```
 //!
-//! The pid keeps a dead tailer's word from applying to a successor of an earlier release, which would not clear it.
+//! The pid keeps a dead tailer's word from applying to its successor.
 //! All of this is advice: a stale word makes a write wait a moment more or less, and overruns are detected as without it.
 
 use super::tailer::{name_at, places_of};

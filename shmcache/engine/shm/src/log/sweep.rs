@@ -1,7 +1,7 @@
 //! Sweeps: FLUSHALL, FLUSHDB and SWAPDB as one log record, which is the whole command for one shard.
 //!
 //! Replay executes the record on all keys that are older, so no kill, snapshot or replica splits the command. The shard then
-//! also logs the effect on each key, for tailers that follow single keys and for earlier releases.
+//! also logs the effect on each key, for tailers that follow single keys.
 //! ```text
 //! value   | number of databases | first | second | slot bitmap, as in a flush |
 //! ```

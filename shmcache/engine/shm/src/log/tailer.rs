@@ -3,7 +3,7 @@
 use super::record::{records, Effect, Record, FILLER};
 use super::{annex, pacing, ring, waiting};
 use crate::clock::now_ms;
-use crate::layout::{log, LAYOUT_VERSION, LONG_NAMES_LOG_VERSION, MAGIC_LOG, RECORDS_VERSION};
+use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG, RECORDS_VERSION};
 use crate::memory::{object_bytes, SharedMap};
 use crate::presence;
 use crate::sync::Ordering;
@@ -34,9 +34,9 @@ pub fn map_log(fd: BorrowedFd) -> Result<SharedMap, TailError> {
     if map.load(log::MAGIC) != MAGIC_LOG {
         return Err(TailError::Layout("not a log region".into()));
     }
-    if !(LAYOUT_VERSION..=LONG_NAMES_LOG_VERSION).contains(&map.load(log::LAYOUT_VERSION)) {
+    if !(LAYOUT_VERSION..=LOG_VERSION).contains(&map.load(log::LAYOUT_VERSION)) {
         return Err(TailError::Layout(format!(
-            "layout version {}, this is {LONG_NAMES_LOG_VERSION}",
+            "layout version {}, this is {LOG_VERSION}",
             map.load(log::LAYOUT_VERSION)
         )));
     }

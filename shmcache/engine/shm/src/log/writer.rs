@@ -6,9 +6,8 @@ use super::record::{Effect, Record, FILLER};
 use super::ring;
 use super::tailer::{places_of, tailers};
 use crate::failpoint::{pass, FailPoint};
-use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG, WORD};
+use crate::layout::{log, LOG_VERSION, MAGIC_LOG, WORD};
 use crate::memory::{format_object, SharedMap};
-use crate::presence;
 use crate::sync::Ordering;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -68,7 +67,7 @@ impl LogWriter {
         let bytes = Self::object_bytes(ring_bytes);
         format_object(fd, bytes, bytes)?;
         let map = SharedMap::new(fd, bytes)?;
-        map.store(log::LAYOUT_VERSION, LAYOUT_VERSION);
+        map.store(log::LAYOUT_VERSION, LOG_VERSION);
         map.store(log::RING_BYTES, ring_bytes);
         map.word(log::MAGIC).store(MAGIC_LOG, Ordering::Release);
         Ok(LogWriter {
@@ -97,6 +96,7 @@ impl LogWriter {
     pub fn attach(map: SharedMap, seq: u64) -> LogWriter {
         let (ring_bytes, head, tail) = (map.load(log::RING_BYTES), map.load(log::HEAD), map.load(log::TAIL));
         let annex = Annex::attach(&map, head);
+        map.store(log::LAYOUT_VERSION, LOG_VERSION);
         LogWriter {
             annex,
             is_large: false,
@@ -262,32 +262,10 @@ impl LogWriter {
         self.lengths.truncate(1);
     }
 
-    /// Whether every tailer knows the records of this version.
-    pub fn takes(&self, version: u64) -> bool {
-        (0..log::TAILERS).all(|index| {
-            let place = log::TAILERS_AT + index * log::TAILER_BYTES;
-            let pid = self.map.load(place + log::TAILER_PID);
-            pid == 0 || self.map.load(place + log::TAILER_READS) >= version || !presence::lives(None, &self.map, place)
-        })
-    }
-
     /// Whether a tailer of this name, which is shorter than a word, is registered.
     #[inline]
     pub fn has_tailer(&self, name: &str) -> bool {
         places_of(&self.map, name).next().is_some()
-    }
-
-    /// As `stage`, of a record that version 1 of the log does not have.
-    pub fn stage_patch(&mut self, record: Record) {
-        self.require(LOG_VERSION);
-        self.stage(record);
-    }
-
-    /// Raise the region's version, so that releases that cannot read what follows refuse it.
-    pub fn require(&self, version: u64) {
-        if self.map.load(log::LAYOUT_VERSION) < version {
-            self.map.store(log::LAYOUT_VERSION, version);
-        }
     }
 
     /// Write the staged group and make it readable, whole.
@@ -363,7 +341,6 @@ impl LogWriter {
         };
         record.encode(&mut self.staged);
         self.lengths = vec![self.staged.len() as u32];
-        self.require(LOG_VERSION);
         let end = self.write_to_ring();
         self.annex.keep(end);
         end

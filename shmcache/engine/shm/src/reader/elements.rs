@@ -271,7 +271,7 @@ impl TreeWalk {
                     self.next_bytes = bytes as usize;
                     return Ok(Break(Stop::Paused));
                 }
-                // Except on a peer, no copied stamp may exceed the head's, or 0.3.0 would ignore the log that follows.
+                // Except on a peer, no copied stamp may exceed the head's, so that the log that follows applies.
                 let is_peer = version.shard.header(header::NODE) != 0;
                 version.visit_single(self.tree, key, slot, if is_peer { u64::MAX } else { version.stamp }, visitor)?;
                 self.note_visited(key);
@@ -348,13 +348,8 @@ impl ShardReader {
 
     /// Visit the entry or element that a log record's key names, if it exists. A single leaf keeps its own stamp.
     pub(crate) fn visit_logged(&self, key: &[u8], visitor: &mut impl Visitor) -> Result<(), Unread> {
-        let (mark, is_subkey) = (visitor.mark(), parts::is_part_key(key));
-        if !is_subkey || self.header_acquire(header::ELEMENTS) != header::ELEMENTS_IN_TREES {
-            // A conversion moves elements from the index into the trees, so the index comes first.
-            self.visit_key(key, visitor)?;
-        }
-        if !is_subkey || visitor.mark() != mark {
-            return Ok(());
+        if !parts::is_part_key(key) {
+            return self.visit_key(key, visitor);
         }
         let (lookup, mut buffers) = (self.enter(), Buffers::default());
         let read = |version: &Version| {

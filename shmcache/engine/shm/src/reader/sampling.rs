@@ -47,7 +47,7 @@ impl ShardReader {
 
     /// Ask the owner to sample for the next moments, by a bit of `hints::SAMPLES_WANTED`.
     pub fn request_samples(&self, bit: usize) {
-        self.hints.request_samples(bit, self.header(header::STAMP_BASE) != 0);
+        self.hints.request_samples(bit);
     }
 
     /// As `Samples::since`; from now on if there is no position. None while the ring is off: it may have no memory.

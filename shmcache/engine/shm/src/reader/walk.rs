@@ -239,6 +239,7 @@ impl ShardReader {
         )
     }
 
+    /// False only in a region from before 0.4.0 whose move to other shards was interrupted. A start converts all others.
     fn has_trees(&self) -> bool {
         self.header(header::ELEMENTS) >= header::ELEMENTS_MOVING
     }

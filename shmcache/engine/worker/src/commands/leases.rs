@@ -57,7 +57,6 @@ pub fn count(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
     }
     let [hits, misses, waits, loads, load_us, tag] = numbers;
     match args[8..] {
-        // Clients of 0.3.0 send their loads in this form too. Only the key could name their row, so they get none.
         [] => owner.count_for_cache(hits, misses),
         [function] => owner.count_function(function, [hits, waits, loads, load_us, tag]),
         _ => return Err(Fail::syntax()),

@@ -45,7 +45,7 @@ pub fn serve(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8]
     ended
 }
 
-/// The shard is held by an older client's transaction.
+/// The shard holds a part whose coordinator has died.
 pub fn refuse(line: &mut Line, owner: &Owner, header: &Header) -> Result<(), Gone> {
     let message = Message::read(header);
     if matches!(message.kind, ASK | ASK_AND_PREPARE) {
@@ -150,7 +150,7 @@ fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8])
 fn reply_header(owner: &Owner, to: &Message, what: u8) -> Header {
     let message = Message {
         kind: what,
-        event: 1,
+        event: 0,
         reserve: Default::default(),
         flushes_scripts: false,
         may_wait: false,

@@ -15,9 +15,6 @@ use shm::clock::monotonic_us;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Shards are locked in ascending order for this long after an earlier release's client has held one.
-const ORDERED_US: u64 = 10_000_000;
-
 /// With `stays_awake`: how long a worker spins for the next message of a round, and after a round while a coordinator waits.
 const ROUND_SPIN: Duration = Duration::from_millis(2);
 const AFTER_ROUND_US: u64 = 1_000;
@@ -33,7 +30,6 @@ pub struct Claims {
     scopes: u32,
     /// False while some coordinators take no claims. All then lock in ascending order.
     pub(super) fans_out: bool,
-    ordered_until: u64,
     /// The last attempt to lock a shard has met another coordinator.
     pub(super) is_contended: bool,
     /// Waking a worker costs the sender some 10 us, so a request to many sleeping ones is slow.
@@ -58,11 +54,6 @@ impl Claims {
             self.ringer.ring(&self.bells[worker as usize]);
         }
     }
-
-    /// A client of an earlier release coordinates, and may wait for a shard that this worker has locked.
-    pub(super) fn give_way(&mut self) {
-        (self.ordered_until, self.is_contended) = (monotonic_us() + ORDERED_US, true);
-    }
 }
 
 impl Peers {
@@ -77,7 +68,7 @@ impl Peers {
         let began = since.as_ref().map(|since| if **since == 0 { now } else { **since });
         if board.claim(shards, began, now) {
             let (is_complete, stamp) = board.survey();
-            (claims.fans_out, self.last_stamp) = (is_complete && now >= claims.ordered_until, self.last_stamp.max(stamp));
+            (claims.fans_out, self.last_stamp) = (is_complete, self.last_stamp.max(stamp));
             return true;
         }
         if let Some(since) = since.filter(|since| **since == 0) {

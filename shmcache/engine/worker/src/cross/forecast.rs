@@ -21,7 +21,7 @@ use shm::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
-/// The command between workers that fetches a key without counting as an access. Earlier releases refuse it, and get no predictions.
+/// The command between workers that fetches a key without counting as an access.
 pub const PEEK: &str = "PEEK";
 const TEXT_BYTES_MAX: usize = 1024;
 /// A longer lifetime might overflow, in seconds or in milliseconds.

@@ -21,10 +21,10 @@ pub const SWEEP_PART: u8 = 9;
 pub const DONE: u8 = 0;
 /// Done, but for the preparing: the shard has given larger stamps than that of the mark.
 pub const RUN: u8 = 254;
-/// The shard is held by a transaction of an older client: ask again.
+/// The shard holds a part whose coordinator has died: ask again.
 pub const BUSY: u8 = 255;
 
-/// In the headers' fourth byte, above the number of the reserve. Earlier releases send zero there, and ignore it.
+/// In the headers' fourth byte, above the number of the reserve.
 const FLUSHES_SCRIPTS: u8 = 0x80;
 /// Only members of the pool set it.
 const MAY_WAIT: u8 = 0x40;
@@ -32,7 +32,7 @@ const MAY_WAIT: u8 = 0x40;
 /// Fields of a frame between workers.
 pub struct Message {
     pub kind: u8,
-    /// Of an ASK: what its changes are called, 0 if their own commands say it. Of an answer: 1, or a worker of 0.3 takes the sender for an older one.
+    /// Of an ASK: what its changes are called, 0 if their own commands say it.
     pub event: u8,
     /// Of an ASK: how far its commands may exceed the memory limit.
     pub reserve: Reserve,

@@ -49,7 +49,7 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
     let own = owner.own_shard();
     let shards = || spec.key_positions(args).map(|at| owner.shard_of(args[at]));
     let is_elsewhere = match spec.named {
-        // Older clients send it to the shard of its first key. The first shard also gets what others could not do with their keys alone.
+        // It may come to the shard of any of its keys. The first shard also gets what others could not do with their keys alone.
         Some(_) => own != 0 && shards().all(|shard| shard != own),
         None => shards().min().is_none_or(|lowest| lowest < own || lowest != own && shards().count() == 1),
     };

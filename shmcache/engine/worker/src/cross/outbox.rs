@@ -50,7 +50,7 @@ impl Outbox {
     #[inline]
     pub fn begin(&mut self, unit: u32, name: &str, arguments: usize, writes: bool) {
         self.buffer.array(1 + arguments);
-        // A name of type str begins a unit. Workers of earlier releases take both types alike.
+        // A name of type str begins a unit.
         if self.enter(unit) {
             self.buffer.status(name);
         } else {

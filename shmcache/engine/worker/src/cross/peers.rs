@@ -9,7 +9,7 @@
 //! decides: its own log's head moves
 //! COMMIT, or DROP at any time  ───────────────────► done; it serves others again
 //! ```
-//! A claim (`claiming.rs`) keeps other coordinators away, so all shards are asked at once. Beside a coordinator of an earlier release, shards are
+//! A claim (`claiming.rs`) keeps other coordinators away, so all shards are asked at once. If a worker has no row on the board, shards are
 //! locked in ascending order instead, and the coordinator owns the lowest.
 //!
 //! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
@@ -384,7 +384,7 @@ impl Peers {
             match answer {
                 Ok(Some((done @ (DONE | RUN), _, results))) => break (done, results),
                 Ok(Some((BUSY, ..))) if is_first && self.claims.fans_out => {
-                    self.claims.give_way();
+                    self.claims.is_contended = true;
                     return Err(Refused::Unavailable);
                 }
                 Ok(Some((BUSY, ..))) if is_first => std::thread::sleep(BUSY_PAUSE),
@@ -462,10 +462,6 @@ impl Peers {
                 continue;
             };
             let (header, payload) = line.frame(place);
-            if header[0] != VERSION {
-                // A worker of an earlier release says that it does not know such frames.
-                return Ok(Some((BUSY, 0, Vec::new())));
-            }
             let message = Message::read(header);
             // Others belong to what was given up.
             if message.token == self.token {

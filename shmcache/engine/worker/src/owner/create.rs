@@ -202,7 +202,6 @@ impl Owner {
             counters,
             work: Work::begin(),
             recovery,
-            resolved: None,
             sweep_failure: None,
             swapped_before: 0,
             libraries: Default::default(),

@@ -161,8 +161,6 @@ pub struct Owner {
     pub counters: Counters,
     pub work: Work,
     pub recovery: Recovery,
-    /// What a former owner had prepared: its token, and whether it was committed.
-    pub resolved: Option<(u64, bool)>,
     /// During SWAPDB, its stamp: older keys are not evicted, and none expires, because replicas move them too. Otherwise 0.
     swapped_before: u64,
     /// Why the last sweep has left keys in their database. The code that replies to the command takes it.

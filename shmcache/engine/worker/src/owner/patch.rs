@@ -122,7 +122,7 @@ impl Owner {
     /// `origin` None: of a write that is made here.
     fn patch_linked(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8], origin: Option<Origin>) -> Result<(), Refused> {
         let deadline = self.deadline(old);
-        let goes_alone = bytes.len() <= self.log.max_value_bytes() && self.log.takes(LOG_VERSION);
+        let goes_alone = bytes.len() <= self.log.max_value_bytes();
         let place = old.place.filter(|_| goes_alone && self.may_reach(old, at + bytes.len()));
         let place = place.filter(|place| !self.must_leave(old, *place));
         // No view reaches beyond the value's end.
@@ -246,7 +246,7 @@ impl Owner {
         let mut value = SmallVec::<u8, 256>::from((at as u64).to_le_bytes());
         value.extend_from_slice_copy(&entry.0.to_le_bytes());
         value.extend_from_slice_copy(bytes);
-        self.log.stage_patch(Record { value: &value, ..record });
+        self.log.stage(Record { value: &value, ..record });
     }
 
     /// Step 3.

@@ -172,11 +172,11 @@ fn decision(shard: u64) -> u64 {
     header::DECISIONS + shard % header::DECISION_COUNT * WORD
 }
 
-/// End what a former owner had prepared, before its log is redone; `commit`: as its decider has decided. Returns the token, and whether it is committed.
-pub(super) fn resolve(map: &mut OwnerMap, log: &SharedMap, commit: bool) -> Option<(u64, bool)> {
+/// End what a former owner had prepared, before its log is redone; `commit`: as its decider has decided.
+pub(super) fn resolve(map: &mut OwnerMap, log: &SharedMap, commit: bool) {
     let token = map.load(header::PREPARED_TOKEN);
     if token == 0 {
-        return None;
+        return;
     }
     let (from, to) = (map.load(header::PREPARED_FROM), map.load(header::PREPARED_TO));
     let head = log.load(shm::layout::log::HEAD);
@@ -195,7 +195,6 @@ pub(super) fn resolve(map: &mut OwnerMap, log: &SharedMap, commit: bool) -> Opti
         }
     }
     map.publish(header::PREPARED_TOKEN, 0);
-    Some((token, is_committed))
 }
 
 /// The header of a shard's data region, seen by whoever waits for a decision.
@@ -329,7 +328,6 @@ mod tests {
             drop(prepared(&regions, 5));
             let (data, hints, log) = (regions.data.as_fd(), regions.hints.as_fd(), regions.log.as_fd());
             let mut next = Owner::attach_deciding(data, hints, log, commits).expect("a region");
-            assert_eq!(next.resolved, Some((7, commits)));
             assert_eq!(
                 value(&mut next, b"k").as_deref(),
                 Some(if commits { &b"new"[..] } else { b"old" })
@@ -346,7 +344,6 @@ mod tests {
         owner.map.store(decision(3), 7);
         drop(owner);
         let mut next = regions.attach().expect("a region");
-        assert_eq!(next.resolved, Some((7, false)));
         assert_eq!(value(&mut next, b"k").as_deref(), Some(&b"old"[..]));
         assert_eq!(
             Decisions::open(regions.data.as_fd()).expect("a region").outcome(7, 3),

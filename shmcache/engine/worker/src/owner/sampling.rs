@@ -72,7 +72,7 @@ impl Sampling {
 impl Owner {
     /// Follow the observers' requests. Sampling stays off while the host has no memory for the rings.
     pub(super) fn review_sampling(&mut self, now: Instant) {
-        let wanted = self.hints.take_sample_requests(self.map.load(header::STAMP_BASE) != 0);
+        let wanted = self.hints.take_sample_requests();
         if wanted != 0 {
             for bit in (0..=LEVELS).filter(|bit| wanted >> bit & 1 == 1) {
                 self.sampling.requests[bit] = Some(now);

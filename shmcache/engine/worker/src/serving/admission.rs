@@ -194,14 +194,14 @@ pub(super) fn refused(mut header: Header, (code, message): Refusal, fields: &[u8
     (header, payload)
 }
 
-/// The reply to a control call that waits for the whole log.
-pub(super) fn held_call(route: Route, request: &Header, body: Body, ack: Ack, needs_disk: bool, rule: &Rule) -> Held {
+/// The reply to the control call `wait`.
+pub(super) fn held_count(route: Route, request: &Header, ack: Ack, rule: &Rule) -> Held {
     Held {
         route,
         header: reply_header(request, 0, rule),
-        body,
+        body: Body::Count,
         ack,
-        needs_disk: needs_disk && rule.durable.is_some(),
+        needs_disk: false,
         shards: Vec::new(),
     }
 }
@@ -225,9 +225,9 @@ impl Lines {
         };
     }
 
-    /// Have `release` answer a control call when the replicas, and the disk if `needs_disk`, have the whole log.
-    pub fn hold(&mut self, route: Route, request: &Header, body: Body, ack: Ack, needs_disk: bool, owner: &Owner) {
-        let held = held_call(route, request, body, ack, needs_disk, &self.rule);
+    /// Have `release` answer the control call `wait` when the replicas have the whole log.
+    pub fn count_acks(&mut self, route: Route, request: &Header, ack: Ack, owner: &Owner) {
+        let held = held_count(route, request, ack, &self.rule);
         self.held.push(held, owner.log_position(), monotonic_us());
     }
 

@@ -26,8 +26,8 @@ use crate::commands::suspended::Suspended;
 use crate::owner::lease_table::{Caller, OWN_LINE, TICKET_LATER};
 use crate::owner::Owner;
 use crate::{cross, parked};
-use admission::{admit, conclude, held_call, is_late, reply_header, Admitted};
-use held::{Body, HeldReplies};
+use admission::{admit, conclude, held_count, is_late, reply_header, Admitted};
+use held::HeldReplies;
 use protocol::decode::Unfit;
 use protocol::lines::patience::Patience;
 use protocol::lines::{header, Gone, Header, Line};
@@ -56,7 +56,7 @@ pub enum Mode {
     Answers,
     /// Nothing: the worker refuses writes at present, and checks that again for each request.
     Passes,
-    /// The same, while an older client's transaction holds the shard: other workers' are told so.
+    /// The same, while the shard holds a part whose coordinator has died. Other coordinators get BUSY.
     Held,
 }
 
@@ -479,7 +479,7 @@ fn answer(
     if header[0] == header::VERSION && header[1] & !header::HOST_CLOCK == header::CONTROL && may_run && !is_late(header)
         && let Some(ack) = Ack::of_wait_call(payload)
     {
-        let reply = held_call(Route::Line(number), header, Body::Count, ack, false, rule);
+        let reply = held_count(Route::Line(number), header, ack, rule);
         held.push(reply, owner.log_position(), monotonic_us());
         latencies.ended = Instant::now();
         return Ok(Answered::Done);

@@ -67,7 +67,7 @@ pub struct Routing<O> {
     lanes: Vec<Lane>,
     /// The lanes that may have work. A turn visits only these, so its cost does not grow with the number of workers.
     active: Vec<usize>,
-    /// The writes that Python has for the primary: of each copy, whether it is a waiter, and its withdrawal.
+    /// The writes that Python has for the primary: of each one with this id, whether it is a waiter, and its withdrawal.
     forwarded: HashMap<(Route, u64), Vec<Forwarded>>,
     collections: Collections,
     late: Vec<(Route, Header)>,
@@ -179,16 +179,15 @@ impl<O: Outlet> Routing<O> {
 
     fn defer(&mut self, request: Request) {
         let (limits, state) = (self.shared.limits, self.clients.state(&request.route.client));
-        let Some(newest) = state.deferred.back() else {
+        if state.deferred.is_empty() {
             self.deferring.push(request.route.client.clone());
             state.deferred_bytes = request.payload.len();
             return state.deferred.push_back(request.into_owned());
-        };
+        }
         if state.deferred.len() < limits.deferred_requests && state.deferred_bytes < limits.deferred_bytes {
             state.deferred_bytes += request.payload.len();
             state.deferred.push_back(request.into_owned());
-        } else if request.id() == 0 || request.id() > newest.id() || is_token(&request.route.client) {
-            // An older id may be that of a deferred write, which will still be executed and answered.
+        } else {
             let (requests, bytes) = (limits.deferred_requests, limits.deferred_bytes);
             let text = format!("{requests} requests or {bytes} bytes of this client wait, because it does not read its replies or sends control calls too fast");
             self.refuse(request.route, &request.header, too_many(text));
@@ -294,14 +293,6 @@ impl<O: Outlet> Routing<O> {
         };
         let waiters = self.shared.waiters.load(Relaxed);
         let is_waiter = waiters < limits.waiters && checks::is_waiter(&request);
-        let is_repeated = || match is_forwarded {
-            true => view.cluster.is_some() && self.forwarded.contains_key(&(request.route.clone(), request.id())),
-            false => self.lanes[shard].has(&request),
-        };
-        // The client gets the reply to its first copy.
-        if !is_waiter && !is_token(&request.route.client) && is_repeated() {
-            return;
-        }
         // Another node's router speaks for many clients, and has applied the limit to each.
         let is_node = view.cluster.is_some() && request.route.envelope().is_some() && !view.forwards;
         let state = self.clients.state(&request.route.client);

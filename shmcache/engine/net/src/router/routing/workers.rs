@@ -3,7 +3,7 @@
 use super::{unavailable, Routing};
 use crate::router::lanes::{Lane, Sent, Waiting};
 use crate::router::message::{Outlet, Request};
-use crate::router::sessions::{is_token, Outcome};
+use crate::router::sessions::Outcome;
 use crate::router::{checks, Event};
 use protocol::lines::{header as fields, Header, Line};
 use protocol::Fail;
@@ -42,12 +42,7 @@ impl<O: Outlet> Routing<O> {
                 format!("the worker of shard {shard} is not running"),
             );
         };
-        let client = request.route.client.clone();
         let withdrawal = is_waiter.then(|| checks::withdrawal(&request)).flatten();
-        let former = (!is_token(&client))
-            .then(|| lane.newest.insert((client.clone(), id), number))
-            .flatten()
-            .map(|former| lane.sent[&former].is_waiter);
         lane.sent.insert(
             number,
             Sent {
@@ -58,7 +53,6 @@ impl<O: Outlet> Routing<O> {
                 end,
             },
         );
-        former.into_iter().for_each(|is_waiter| self.settle(&client, is_waiter));
     }
 
     pub(super) fn give_up(&mut self, shard: usize, request: Request, is_waiter: bool, reason: String) {
@@ -91,11 +85,9 @@ impl<O: Outlet> Routing<O> {
     }
 
     fn remove_sent(&mut self, shard: usize, number: u64) -> Option<Sent> {
-        let (sent, counts) = self.lanes[shard].remove(number)?;
+        let sent = self.lanes[shard].sent.remove(&number)?;
         self.shared.loads[shard].fetch_sub(1, Relaxed);
-        if counts {
-            self.settle(&sent.route.client, sent.is_waiter);
-        }
+        self.settle(&sent.route.client, sent.is_waiter);
         Some(sent)
     }
 
@@ -119,13 +111,7 @@ impl<O: Outlet> Routing<O> {
             let Some(Sent { mut route, id, .. }) = self.remove_sent(shard, fields::request_id(header)) else {
                 continue;
             };
-            if header[1] & fields::ERROR != 0 {
-                // SUPERSEDED names the number of a newer copy of the request, whose reply the client waits for.
-                let newer = self.lanes[shard].sent.get(&fields::deadline_us(header));
-                if newer.is_some_and(|newer| newer.id == id && newer.route == route) && !is_token(&route.client) {
-                    continue;
-                }
-            } else if route.envelope().is_some() {
+            if header[1] & fields::ERROR == 0 && route.envelope().is_some() {
                 let stamps: Vec<u8> = self
                     .view
                     .logs
@@ -160,21 +146,12 @@ impl<O: Outlet> Routing<O> {
             let Sent { route, id, end, .. } = self.remove_sent(shard, number).expect("it was listed");
             let fail = if end > taken {
                 unavailable("the worker exited before it received the request; not executed")
-            } else if self.view.cluster.is_some() && route.envelope().is_some() {
-                // The other node cannot see that this worker has exited.
-                Fail::new(
-                    "OUTCOMEUNKNOWN",
-                    "a worker of the primary has exited; the write may or may not have been executed",
-                )
-                .because(protocol::Reason::WorkerExited)
-            } else if is_token(&route.client) {
+            } else {
                 Fail::new(
                     "OUTCOMEUNKNOWN",
                     "the worker has exited; the request may or may not have been executed",
                 )
                 .because(protocol::Reason::WorkerExited)
-            } else {
-                continue;
             };
             self.refuse(route, &fields::renumbered(Header::default(), id), fail);
         }

@@ -1,6 +1,6 @@
 //! The memory limit: the shard's configured *share*, plus a *loan* from the pool (`pool.rs`) or from other shards.
 //!
-//! A move changes only the loan, which is one signed word of the header. Workers of earlier releases ignore it.
+//! A move changes only the loan, which is one signed word of the header.
 
 use crate::owner::Owner;
 use shm::layout::*;

@@ -113,11 +113,9 @@ impl Owner {
         self.taken_bytes() > self.bound_bytes(0) && !self.is_release_blocked()
     }
 
-    /// Only layout 2 has holes: a worker of an earlier release would write into them. The portable backing has none.
+    /// Whether free pages can go back to the system. The portable backing has no holes.
     pub(super) fn has_holes(&self) -> bool {
-        self.map.load(header::STAMP_BASE) != 0
-            && !system::is_portable()
-            && !matches!(self.budget.release.stage, Stage::Unsupported)
+        !system::is_portable() && !matches!(self.budget.release.stage, Stage::Unsupported)
     }
 
     pub fn is_release_blocked(&self) -> bool {
@@ -306,7 +304,7 @@ impl Owner {
         true
     }
 
-    /// In layout 2 the page table grows with the heap. Only owners and their tools read it, so no grace period is needed.
+    /// The page table grows with the heap. Only owners and their tools read it, so no grace period is needed.
     pub(in crate::owner) fn trim_page_table(&mut self) {
         let from = self.heap.pool.table_end(self.heap.pool.end);
         // After an error the table merely keeps its memory.

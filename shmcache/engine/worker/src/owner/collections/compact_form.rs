@@ -7,7 +7,7 @@ use crate::owner::{ApplyError, Entry, Owner};
 use protocol::number::parse_int;
 use shm::compact::Compact;
 use shm::layout::roots::root_value;
-use shm::layout::{header, log, Kind, Meta, Offset, Origin, RECORDS_VERSION};
+use shm::layout::{header, log, Kind, Meta, Offset, Origin};
 use shm::log::pacing::is_paced_by;
 use shm::log::{splice, Effect, Record};
 use shm::parts::part_key;
@@ -76,7 +76,7 @@ impl Owner {
     fn logs_splices(&self) -> bool {
         // The keeper paces the log only while it writes an AOF.
         let is_shipped = self.log.has_tailer("relay") || is_paced_by(self.log.map(), "keeper");
-        is_shipped && self.has_one_writer() && self.log.map().load(log::SWEEP_STAMP) == 0 && self.log.takes(RECORDS_VERSION)
+        is_shipped && self.has_one_writer() && self.log.map().load(log::SWEEP_STAMP) == 0
     }
 
     /// The value that a Splice record makes of an entry.

@@ -32,7 +32,7 @@ use shm::parts::CollectionId;
 use shm::slots::slot_of;
 pub use shm::tree::score_sort;
 use smallvec::SmallVec;
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 
 /// A collection that has a root or a head.
 #[derive(Default)]
@@ -146,13 +146,6 @@ impl Collections {
     /// Offsets of a collection's roots.
     pub fn roots(&self, id: CollectionId) -> &[u64] {
         self.by_id.get(&id).map_or(&[], |collection| &collection.roots)
-    }
-
-    /// The collections that have these ids, in any slot. It looks at all collections.
-    pub fn with_ids(&self, ids: &[u64]) -> HashMap<u64, CollectionId> {
-        let wanted: HashSet<u64> = ids.iter().copied().collect();
-        let found = self.by_id.iter().filter(|(each, _)| wanted.contains(&each.id));
-        found.map(|(each, _)| (each.id, each)).collect()
     }
 
     /// Whether a collection has subkeys and no root.
@@ -276,16 +269,6 @@ impl Owner {
     pub fn collection(&self, id: CollectionId) -> Option<(Offset, &[u8])> {
         let root = Offset(*self.collections.roots(id).first()?);
         Some((root, self.key_at(root)))
-    }
-
-    /// Pair ids with their slots. Clients of earlier releases send no slots, which are then searched for.
-    pub fn collection_ids(&self, ids: &[u64], slots: Option<&[u16]>) -> Vec<CollectionId> {
-        if let Some(slots) = slots {
-            return ids.iter().zip(slots).map(|(&id, &slot)| CollectionId { slot, id }).collect();
-        }
-        let found = self.collections.with_ids(ids);
-        let paired = |&id: &u64| found.get(&id).copied().unwrap_or(CollectionId { slot: 0, id });
-        ids.iter().map(paired).collect()
     }
 
     /// An entry was linked, perhaps in place of another. `link_head` replaces heads without this.
@@ -433,14 +416,10 @@ impl Owner {
         large.has_long_names || self.collections.has_long_names && has_got_one()
     }
 
-    /// The meta to store in a new entry. If earlier releases would misread the entry, this keeps them from it.
+    /// The meta to store in a new entry. The root of a large collection is fenced (`Meta::fenced`).
     #[inline]
     pub(super) fn fence_entry(&self, meta: Meta, value: &[u8]) -> Meta {
-        let is_root = meta.is_collection() && root_id(value).is_some();
-        if is_root && roots::has_long_names(value) || meta.key_bytes() == shm::parts::LONG_KEY_BYTES as u64 {
-            self.log.require(LONG_NAMES_LOG_VERSION);
-        }
-        if is_root {
+        if meta.is_collection() && root_id(value).is_some() {
             meta.fenced()
         } else {
             meta

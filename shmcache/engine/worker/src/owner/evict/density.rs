@@ -37,8 +37,6 @@ pub struct Density {
     ranks: Ranks,
     /// The readers' counters at the last update of the ranks.
     hits_seen: [[u32; COPIES]; MARKS],
-    /// The uncounted marks that the sweep has met since then.
-    uncounted: u64,
     tick: u64,
     tick_began_ms: u64,
     /// Bytes that were added in this tick.
@@ -73,7 +71,6 @@ impl Density {
             ghosts: Ghosts::default(),
             ranks: Ranks::new(),
             hits_seen: std::array::from_fn(|mark| hints.hits_on(mark)),
-            uncounted: 0,
             tick: 1,
             tick_began_ms: 0,
             progress: 0,
@@ -117,8 +114,7 @@ impl Density {
             self.ranks.used[mark] += growth.sum::<u64>().min(keys) as f64;
             *seen = now;
         }
-        let uncounted = std::mem::take(&mut self.uncounted) as f64;
-        self.ranks.update(uncounted / (keys.max(1) * TICKS_PER_UPDATE) as f64);
+        self.ranks.update();
     }
 }
 
@@ -204,7 +200,7 @@ impl Owner {
             }
         }
         density.next_stride = density.progress + (whole / NEWEST_PARTS / 2).clamp(1, STRIDE_BYTES_MAX);
-        self.evictor.density.uncounted += self.translate_marks(buckets, slabs, &older);
+        self.translate_marks(buckets, slabs, &older);
     }
 
     /// The marks of another policy mean nothing to this one.
@@ -212,20 +208,18 @@ impl Owner {
         self.translate_marks(0..self.index.state.buckets(), 0..self.heap.slab_numbers(), &[0; MARKS]);
     }
 
-    /// Change the marks of these buckets, and of the overflow buckets in these slabs. Returns how many were uncounted.
-    fn translate_marks(&mut self, buckets: Range<u64>, slabs: Range<u64>, table: &[u8; MARKS]) -> u64 {
+    /// Change the marks of these buckets, and of the overflow buckets in these slabs.
+    fn translate_marks(&mut self, buckets: Range<u64>, slabs: Range<u64>, table: &[u8; MARKS]) {
         let first_at = self.index.mark_at(self.index.bucket_at(buckets.start));
-        let mut uncounted = self
-            .hints
+        self.hints
             .translate_marks(first_at, (buckets.end - buckets.start) * BUCKET_BYTES / WORD, table);
         for slab in slabs.filter_map(|number| self.heap.bucket_slab(number)) {
             let first_at = self.index.mark_at(slab.0);
             // The marks of places that were never used may have no memory yet.
             if self.hints.commit_marks(first_at, SLAB_BYTES / WORD).is_ok() {
-                uncounted += self.hints.translate_marks(first_at, SLAB_BYTES / WORD, table);
+                self.hints.translate_marks(first_at, SLAB_BYTES / WORD, table);
             }
         }
-        uncounted
     }
 
     /// Bytes times ticks that keeping this entry costs for each hit, as a number that sorts alike. Recently used entries

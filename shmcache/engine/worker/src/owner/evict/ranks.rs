@@ -37,7 +37,7 @@ impl Ranks {
             lost: [0.0; MARKS],
             ticks_per_hit: [0.0; MARKS],
         };
-        ranks.update(0.0);
+        ranks.update();
         ranks
     }
 
@@ -58,9 +58,8 @@ impl Ranks {
         chances
     }
 
-    /// Compute the ranks from the observations, and let these fade. `uncounted`: the hits per key and tick whose marks are
-    /// not known. Recency and frequency as such get that much more weight.
-    pub fn update(&mut self, uncounted: f64) {
+    /// Compute the ranks from the observations, and let these fade.
+    pub fn update(&mut self) {
         let overall = self.overall_chances();
         let mut later = Vec::<Span>::with_capacity(AGES);
         for uses in 0..USES {
@@ -84,7 +83,7 @@ impl Ranks {
                     later.pop();
                 }
                 later.push(span);
-                let prior = (PRIOR + uncounted) * (2 * uses + 1) as f64 / (age + 1) as f64;
+                let prior = PRIOR * (2 * uses + 1) as f64 / (age + 1) as f64;
                 self.ticks_per_hit[mark] = (1.0 / (span.hits / span.ticks + prior)) as f32;
             }
         }
@@ -104,7 +103,7 @@ mod tests {
             let mut ranks = Ranks::new();
             ranks.used = std::array::from_fn(|mark| count(mark / USES % 2));
             ranks.lost = std::array::from_fn(|mark| count(2 + mark % 2));
-            ranks.update(count(0));
+            ranks.update();
             assert!(
                 ranks.ticks_per_hit.iter().all(|ticks| ticks.is_finite() && *ticks > 0.0),
                 "{pattern}"
@@ -124,7 +123,7 @@ mod tests {
         for due in 1..AGES - 1 {
             let mut ranks = Ranks::new();
             ranks.used[due * USES] = 1000.0;
-            ranks.update(0.0);
+            ranks.update();
             let ticks = |age: usize| ranks.ticks_per_hit(age * USES);
             assert!((0..due).all(|age| ticks(age) > ticks(age + 1)), "{due}");
             assert!(ticks(due + 1) > ticks(0), "{due}");

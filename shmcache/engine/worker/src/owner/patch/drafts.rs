@@ -137,8 +137,7 @@ impl Owner {
             return false;
         }
         let has_room = |Group { drafts, .. }: &Group| drafts.entries.len() < DRAFTS_MAX && drafts.copied_bytes < COPIED_BYTES_MAX;
-        self.draft_of(old).is_some()
-            || old.place.is_some() && self.group.as_ref().is_none_or(has_room) && self.log.takes(GROUP_PATCHES_VERSION)
+        self.draft_of(old).is_some() || old.place.is_some() && self.group.as_ref().is_none_or(has_room)
     }
 
     /// Whether a draft can take all of these partial writes.

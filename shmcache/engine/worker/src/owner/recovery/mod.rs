@@ -71,7 +71,7 @@ impl Owner {
             let changing = map.load(journal).checked_sub(1).filter(|_| !recovery.clean);
             mended.extend(changing.filter(|bucket| !mended.contains(bucket) && index.repair(&mut map, &hints, *bucket)));
         }
-        let resolved = prepared::resolve(&mut map, &log_map, commit);
+        prepared::resolve(&mut map, &log_map, commit);
         let redo = redo_records(&map, &log_map)?;
         for &bucket in &mended {
             recovery.repaired_buckets += 1;
@@ -93,7 +93,6 @@ impl Owner {
         let deadlines = Deadlines::new(map.load(header::CREATED_MS).min(now_ms()), index.state.buckets(), false);
         let log = LogWriter::attach(log_map, seq);
         let mut owner = Owner::assemble(map, heap, index, hints, log, deadlines, recovery, last_stamp, begun);
-        owner.resolved = resolved;
         for page in owner.hints.find_heap_marks() {
             owner.heap.idle_marks_mut().note(page);
         }
@@ -121,6 +120,7 @@ impl Owner {
         if !owner.has_trees() {
             owner.convert_collections()?;
         }
+        owner.use_short_headers();
         owner.set_intents(owner.unfinished_sweep().map_or_else(Intents::default, |_| Intents::ALL));
         owner.publish_gauges();
         owner.recovery.keys = owner.tally.keys;

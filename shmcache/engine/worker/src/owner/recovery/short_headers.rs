@@ -8,13 +8,16 @@ use shm::layout::*;
 const BASE_AGE_MS: u64 = 365 * 24 * 3_600_000;
 
 impl Owner {
-    /// From now on this region gets short headers, under later owners too. No server process of an earlier release may still use it.
+    /// From now on this region gets short headers, unless it is too large for them.
     pub fn use_short_headers(&mut self) {
-        if self.map.load(header::STAMP_BASE) == 0 && self.map.bytes() <= SHORT_REGION_BYTES_MAX {
+        if self.map.load(header::STAMP_BASE) != 0 {
+            return;
+        }
+        if self.map.bytes() <= SHORT_REGION_BYTES_MAX {
             self.map
                 .publish(header::STAMP_BASE, self.now_ms.saturating_sub(BASE_AGE_MS).max(1) << 16);
-            self.trim_page_table();
         }
+        self.trim_page_table();
     }
 }
 

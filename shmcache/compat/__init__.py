@@ -1,1 +1,0 @@
-"""Code that only other releases need (docs/internals/releases.md)."""
