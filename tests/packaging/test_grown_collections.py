@@ -1,10 +1,9 @@
-"""A full cache of the previous release loads completely, although its elements take more memory in trees."""
+"""A full cache of 0.3.0 loads completely, although its elements take more memory in trees."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import redis
 
 from shmcache import Client
 from shmcache.cli.replication import relay_call
@@ -12,45 +11,30 @@ from shmcache.errors import OutOfMemory
 from shmcache.observation.vitals import read_vitals
 from tests.replication.pairs import replica
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
-from tests.support.releases import served_by
-from tests.support.wheels import BUILD_S_MAX
+from tests.support.release_fixture import FULL_MEMBERS as MEMBERS
+from tests.support.release_fixture import FULL_MEMORY_BYTES as MEMORY_BYTES
+from tests.support.release_fixture import FULL_SETS as SETS
+from tests.support.release_fixture import FULL_STRINGS as STRINGS
+from tests.support.release_fixture import Recording
 
-pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
-MEMORY_BYTES = 8 << 20
-MEMBERS = {b"%0415d" % number: number for number in range(200)}
-"""Members of this size grow the most."""
 WARNING = "the loaded data exceed the memory limit"
-SETS = [f"{{b}}:set:{number}" for number in range(52)]
-STRINGS = [f"{{a}}:string:{number}" for number in range(300)]
-"""The two hash tags belong to different shards, so only one shard has collections."""
 
 
-@pytest.fixture(params=[("allkeys-density", 2), ("noeviction", 1)], ids=str)
-def full(request: pytest.FixtureRequest, tmp_path: Path, previous: str) -> Iterator[RunningInstance]:
-    """A running instance of the previous release."""
-    policy, workers = request.param
+@pytest.fixture(params=["evicting", "noeviction"])
+def full(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInstance]:
+    """An instance that 0.3.0 has filled and stopped."""
+    recording = Recording.load(f"c855080c-full-{request.param}")
+    recording.write_files(tmp_path)
     with instance_folder(
-        prefix=served_by(previous),
-        memory=MEMORY_BYTES,
-        workers=workers,
-        policy=policy,
+        **recording.options,
         ephemeral=False,
-        data_dir=tmp_path,
+        data_dir=tmp_path / "data",
         aof="everysec",
-        resp="127.0.0.1:0",
         relay_listen="tcp://127.0.0.1:0",
     ) as instance:
-        with redis.Redis(port=instance.start().resp_port, protocol=2) as client:
-            # A shard waits for the other one's memory only if it cannot evict.
-            client.config_set("maxmemory-policy", "noeviction")
-            for key in STRINGS:
-                client.set(key, bytes(8000))
-            for key in SETS:
-                client.zadd(key, MEMBERS)
-            client.config_set("maxmemory-policy", policy)
-            assert 0.8 * MEMORY_BYTES < client.info()["used_memory"] < MEMORY_BYTES
-            assert client.dbsize() == len(SETS) + len(STRINGS)
+        recording.write_memory(instance)
         yield instance
 
 
@@ -91,10 +75,8 @@ def assert_returns_to_its_limit(instance: RunningInstance) -> None:
 
 @pytest.mark.parametrize("start", ["warm", "disk"])
 def test_a_restart_keeps_all(full: RunningInstance, start: str) -> None:
-    full.stop()
     if start == "disk":
         remove_objects(full.name)
-    full.prefix = []
     assert_complete(full.start())
     # The next workers find the excess in the used memory.
     full.stop()
@@ -103,8 +85,6 @@ def test_a_restart_keeps_all(full: RunningInstance, start: str) -> None:
 
 
 def test_a_replica_gets_all_and_keeps_it_when_it_is_promoted(full: RunningInstance) -> None:
-    full.stop()
-    full.prefix = []
     full.start()
     options = {name: full.options[name] for name in ("memory", "workers", "policy")}
     with replica(full, **options) as second:
