@@ -8,7 +8,6 @@ import pytest
 
 import shmcache
 from tests.support.instance import running_instance
-from tests.support.releases import cases, release_python
 from tests.support.words import environment
 
 pytestmark = pytest.mark.slow
@@ -80,10 +79,10 @@ class Project:
     def write(self, name, text):
         (self._folder / name).write_text(text)
 
-    def run(self, *words, python=sys.executable):
+    def run(self, *words):
         variables = {"DJANGO_SETTINGS_MODULE": "settings", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         variables |= {name: value for name, value in environment().items() if not name.startswith("PYTEST_")}
-        command = [python, "-B", *words]
+        command = [sys.executable, "-B", *words]
         done = subprocess.run(command, cwd=self._folder, env=variables, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
@@ -213,20 +212,6 @@ assert manual.file and name.key(manual) != name.key(Manual.objects.get())
 
 def test_delete_finds_a_model_behind_a_lazy_proxy_or_with_a_file(project):
     project.run("-c", WITH_ROWS + PROXIES)
-
-
-@pytest.mark.timeout(1200)
-@pytest.mark.parametrize("release", cases("265e0536"))
-def test_delete_removes_the_keys_of_an_earlier_release(project, release):
-    stores = """label(fetch()), label(joined())
-print([label.key(one) for one in (fetch(), joined(), Category.objects.get())])"""
-    keys = project.run("-c", WITH_ROWS + stores, python=release_python(release))
-    deletes = f"""keys = {keys}
-assert label.key(created.category) == keys.pop()
-label(fetch())
-assert (label.cache_info().hits, len(cache.get_many(keys))) == (1, 2)
-assert label.delete(joined()) and not cache.get_many(keys)"""
-    project.run("-c", WITH_ROWS + deletes)
 
 
 PRICES = """

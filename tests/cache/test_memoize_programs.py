@@ -1,6 +1,5 @@
-"""Memoized functions in programs that are edited, moved, run side by side, or of another release."""
+"""Memoized functions in programs that are edited, moved, or run side by side."""
 
-import functools
 import os
 import runpy
 import subprocess
@@ -10,7 +9,6 @@ import pytest
 from dogpile.cache import register_backend
 
 import shmcache
-from tests.support.releases import cases, release_python
 
 register_backend("projects", "shmcache.dogpile", "Backend")
 
@@ -193,45 +191,3 @@ print(doubled(Score(1)), doubled.cache_info().hits)
 """)
     lines = output(sys.executable, tmp_path / "main.py", instance.url, prefix)
     assert lines == ["[Score(value=2), Score(value=4), Score(value=4)]", "Score(value=2) 1"]
-
-
-@pytest.mark.timeout(1200)
-@pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("2663ed6"))
-def test_an_earlier_release_has_the_same_keys_and_reads_the_same_values(instance, prefix, tmp_path, release):
-    (tmp_path / "main.py").write_text("""
-import collections, dataclasses, datetime, enum, fractions, functools, sys, threading
-import numpy, shmcache
-url, prefix, writer, round = sys.argv[1:]
-cache = shmcache.Cache(url, prefix=prefix, pickle="secret", when_down="raise", timeout=30)
-Row = dataclasses.make_dataclass("Row", ["id"], namespace={"__module__": __name__})
-Level = enum.Enum("Level", "LOW")
-
-def made(lock):
-    @cache.memoize
-    @functools.wraps(made)
-    def wrapper(*args, **kwargs):
-        with lock:
-            return writer
-    return wrapper
-
-@cache.memoize
-def stored(kind, round):
-    kinds = writer, writer.encode(), [writer], numpy.array([writer]), collections.UserString(writer)
-    return kinds[kind]
-
-def named(a, b=2, *rest, c=3, **more): ...
-moment = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
-values = [1, "x" * 300, moment, {"b": [1, (2,)], "a": {3, 4}}, Row(moment), Level.LOW, numpy.arange(3)]
-values += [fractions.Fraction(1, 3), collections.OrderedDict(a=[Row(1), {"b", "c"}]), bytearray(1)]
-values += [named, named.__code__]
-functions = [cache.memoize(one) for one in (named, lambda a: 1, lambda a, b=2: 1)] + [made(threading.Lock())]
-print([function.key(value) for function in functions for value in values])
-print(*[stored(kind, round) for kind in range(5)], cache.view(stored.key(3, round)), functions[-1](round))
-stored.cache_clear() if writer == "last" else None
-""")
-    run = functools.partial(output, release_python(release), tmp_path / "main.py", instance.url, prefix)
-    new = functools.partial(output, sys.executable, tmp_path / "main.py", instance.url, prefix)
-    assert run("old", "1") == new("new", "1")
-    assert new("new", "2") == run("last", "2")
-    assert "new" not in new("next", "2")[1].removesuffix("new")

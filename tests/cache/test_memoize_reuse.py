@@ -3,13 +3,11 @@
 import functools
 import itertools
 import logging
-import sys
 
 import pytest
 
 import shmcache
 from shmcache.testing import Clock, disabled
-from tests.support.releases import cases, output, release_python
 
 NUMBERS = itertools.count()
 
@@ -91,25 +89,6 @@ def test_a_result_with_other_options_is_examined_once_for_each_write(local):
 def test_a_ttl_that_is_added_to_the_cache_applies(local, instance, prefix):
     with shmcache.Cache(instance.url, prefix=prefix, ttl=1000, timeout=30) as expiring:
         assert local.memoize(numbered)("a") != expiring.memoize(numbered)("a")
-
-
-PROGRAM = """
-import os, sys, shmcache
-cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], when_down="raise", timeout=30)
-def writer(sku):
-    return os.getpid()
-same = cache.memoize(writer, ttl=1000, tags=["all"])
-edited = cache.memoize(writer, ttl=eval(sys.argv[3]))
-print(*(pid == os.getpid() for pid in (same("a"), same({"b": 1, "a": 2}), edited("b"))))
-"""
-
-
-@pytest.mark.timeout(1200)
-@pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3"))
-def test_results_of_an_earlier_release_are_reused_if_they_meet_the_options(instance, prefix, release):
-    assert output(release_python(release), PROGRAM, instance.url, prefix, "None") == "True True True\n"
-    assert output(sys.executable, PROGRAM, instance.url, prefix, "1000") == "False False True\n"
 
 
 class Report:

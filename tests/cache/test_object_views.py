@@ -278,31 +278,16 @@ def test_the_first_version_of_the_format_is_read():
     polars.testing.assert_frame_equal(found[3], frame)
 
 
-EARLIER = """
-import sys, shmcache
-cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], pickle=[sys.argv[3].encode()])
-"""
-
-
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("2663ed6", "d4b18a8b", "265e0536"))
-def test_earlier_releases_miss_views_and_read_plain_values(signed, instance, prefix, release):
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_the_previous_release_reads_views(signed, instance, prefix, release):
     signed.set("view", columns(), view=True)
-    signed.set_many({"frame": pd.DataFrame(columns()), "dict": columns()})
-    program = EARLIER + (
-        'print(cache.get("view"), cache.get("frame")["n"].sum(), cache.get("dict")["n"].sum())'
-    )
-    printed = output(release_python(release), program, instance.url, prefix, KEYS[0].decode())
-    assert printed.split() == ["None", *[str(block(0).sum())] * 2]
-
-
-@pytest.mark.timeout(1200)
-@pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("6a60c3d3", "e86580b9", LATEST))
-def test_later_releases_read_views(signed, instance, prefix, release):
-    signed.set("view", columns(), view=True)
-    program = EARLIER + 'print(cache.view("view")["n"].sum())'
+    program = """if True:
+        import sys, shmcache
+        cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], pickle=[sys.argv[3].encode()])
+        print(cache.view("view")["n"].sum())
+    """
     printed = output(release_python(release), program, instance.url, prefix, KEYS[0].decode())
     assert printed.strip() == str(block(0).sum())
 

@@ -25,9 +25,10 @@ from tests.support.region_fixture import (
     contents_of,
     load,
 )
-from tests.support.releases import EARLY_RELEASES
 
 FIXTURES = Path(__file__).parent.parent / "fixtures/regions"
+EARLY_RELEASES = ("fa4f0f5", "2663ed6")
+"""Their regions have layout 1."""
 
 
 @pytest.mark.parametrize("layout", [1, 2, 3])

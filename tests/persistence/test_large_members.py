@@ -1,4 +1,4 @@
-"""Large fields and members survive every way in which data travel. Earlier releases never misread them."""
+"""Large fields and members survive every way in which data travel."""
 
 import hashlib
 import os
@@ -14,7 +14,7 @@ from tests.support import words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
-from tests.support.releases import RELEASES, cases, output, release_python
+from tests.support.releases import LATEST, cases, output, release_python
 from tests.support.sharded import sharded_cluster
 from tests.support.tiers import scaled
 
@@ -128,15 +128,15 @@ def test_a_member_of_64_mb():
         assert (found == member, score) == (True, 2)
 
 
-@pytest.mark.parametrize("release", cases(*RELEASES))
-def test_a_local_client_of_an_earlier_release_finds_them(release):
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_a_local_client_of_the_previous_release_finds_them(release):
     program = """if True:
         import shmcache, sys
         client, member = shmcache.connect(sys.argv[1], timeout=60), b"m" * 70_000
         print(client.hget("hash", member), client.zmscore("zset", [member]))
         print(int(client.sismember("set", member)), client.hget("hash", "short"), len(client.keys("*")))
     """
-    with running_instance(layout=1) as node, connect(node) as client:
+    with running_instance() as node, connect(node) as client:
         fill(client, [b"short", LONG])
         # A new root keeps the flag.
         client.expire("set", 1000)

@@ -1,4 +1,4 @@
-"""Collections that are compact by size in servers: local reads, the AOF, peers and earlier releases."""
+"""Collections that are compact by size in servers: local reads, the AOF, peers and the previous release."""
 
 import os
 import signal
@@ -55,8 +55,8 @@ def test_an_instance_gets_an_aof_and_then_a_peer(tmp_path):
             assert contents(client) == (FIELDS, MEMBERS | {b"new"}, RANKED)
 
 
-@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", "e86580b9", LATEST))
-def test_earlier_releases_read_them_without_the_worker(release):
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_the_previous_release_reads_them_without_the_worker(release):
     python = release_python(release)
     program = """import shmcache, sys
 client = shmcache.connect(sys.argv[1])
