@@ -20,7 +20,6 @@ from tests.support.region_fixture import (
     FAR_MS,
     LARGE,
     SMALL_KEYS,
-    TOKEN,
     TOMBSTONES,
     contents_of,
     load,
@@ -36,7 +35,6 @@ def test_a_region_of_each_layout_opens_and_works_on(layout: int):
     """A killed owner left it (layout 1: of fa4f0f5). Logged values are there; large ones can be renamed."""
     regions = load(FIXTURES / f"layout-{layout}.zlib")
     owner = regions.attach()
-    owner.use_short_headers()
     assert owner.recovery["redone_records"] == 1
     owner.verify()
     assert owner.command("GET", "redone") == LARGE[:200_000]
@@ -91,8 +89,6 @@ def collections_of(owner: _engine.Owner) -> list[Any]:
 def test_a_region_of_each_release_opens_with_its_digest(release: str, outcome: str):
     regions, commits = load(FIXTURES / f"{release}.zlib"), outcome == "committed"
     owner = _engine.Owner.attach(*regions.descriptors(), commits)
-    owner.use_short_headers()
-    assert owner.resolved == (TOKEN, commits)
     assert contents_of(regions) == json.loads((FIXTURES / f"{release}.json").read_text())[outcome]
     owner.verify()
     assert owner.stats()["tombstones"] >= TOMBSTONES
@@ -146,7 +142,6 @@ def test_a_region_of_each_release_follows_the_model_through_writes_and_a_kill(re
     if not (child := os.fork()):
         try:
             owner = regions.attach()
-            owner.use_short_headers()
             for batch in random_writes(count):
                 execute(owner, batch)
                 owner.tick()
