@@ -1042,8 +1042,6 @@ RESP_LOGIN_ARGUMENTS_MAX: Final = 10
 RESP_LOGIN_BULK_BYTES_MAX: Final = 16 * 1024
 """Bytes of one of them."""
 RESP_SECRET_BYTES_MAX: Final = 4_096
-PEM_CONVERTED_BYTES_MAX: Final = 1 << 20
-"""OpenSSL gets a larger PEM file as it is."""
 
 # --- history and doctor -----------------------------------------------------------------------------
 HISTORY_HOUR_ROWS: Final = 360

@@ -24,7 +24,7 @@ RUST = sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs"))
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 
 LAYERS = (
-    {"errors", "limits", "_checkout", "_engine", "text_files"},
+    {"errors", "limits", "_checkout", "_engine"},
     {"protocol"},
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},

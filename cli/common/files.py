@@ -1,4 +1,4 @@
-"""Input files as people save them: compressed, with a byte-order mark, in UTF-16. What is read is plain, and text is UTF-8. Errors name the file."""
+"""Opens input files, which may be compressed or begin with UTF-8's byte-order mark. Errors name the file."""
 
 import bz2
 import codecs
@@ -17,9 +17,8 @@ import zstandard
 
 from shmcache.errors import ConfigError
 from shmcache.limits import MOVED_READ_BYTES
-from shmcache.text_files import encoding_of
 
-UNREADABLE: Final = (EOFError, lzma.LZMAError, gzip.BadGzipFile, zlib.error, zstandard.ZstdError, UnicodeDecodeError)
+UNREADABLE: Final = (EOFError, lzma.LZMAError, gzip.BadGzipFile, zlib.error, zstandard.ZstdError)
 """What reading raises if a file is cut off or damaged."""
 _HEAD_BYTES: Final = 8
 _WINDOW_BYTES_MAX: Final = 1 << 27
@@ -39,22 +38,16 @@ _PACKED: Final[dict[bytes, Callable[[Any], Any]]] = {
 
 
 class _Passed(io.RawIOBase):
-    """A file whose beginning was read already, and that may have to be encoded anew."""
+    """A file whose beginning was read already."""
 
-    def __init__(self, head: bytes, file: Any, encoding: str | None) -> None:
-        self._head, self._file = head, file
-        self._decode: Any = codecs.getincrementaldecoder(encoding)() if encoding else None
-        self._ready = b""
+    def __init__(self, head: bytes, file: Any) -> None:
+        self._ready, self._file = head, file
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        while not self._ready:
-            data, self._head = self._head or self._file.read1(MOVED_READ_BYTES), b""
-            self._ready = data if self._decode is None else self._decode.decode(data, not data).encode()
-            if not data:
-                break
+        self._ready = self._ready or self._file.read1(MOVED_READ_BYTES)
         count = min(len(buffer), len(self._ready))
         buffer[:count], self._ready = self._ready[:count], self._ready[count:]
         return count
@@ -62,7 +55,7 @@ class _Passed(io.RawIOBase):
 
 def prefixed(head: bytes, file: io.BufferedReader) -> io.BufferedReader:
     """A file with bytes put back that were read from it."""
-    return io.BufferedReader(_Passed(head, file, None), MOVED_READ_BYTES)
+    return io.BufferedReader(_Passed(head, file), MOVED_READ_BYTES)
 
 
 def plain(file: Any) -> io.BufferedReader:
@@ -71,13 +64,8 @@ def plain(file: Any) -> io.BufferedReader:
         head = file.read(_HEAD_BYTES)
         unpack = next((unpack for mark, unpack in _PACKED.items() if head.startswith(mark)), None)
         if unpack is None:
-            break
-        file = io.BufferedReader(unpack(io.BufferedReader(_Passed(head, file, None), MOVED_READ_BYTES)), MOVED_READ_BYTES)
-    encoding = encoding_of(head)
-    if encoding.startswith("utf-8"):
-        # Nothing to decode, and it need not be text.
-        return io.BufferedReader(_Passed(head.removeprefix(codecs.BOM_UTF8), file, None), MOVED_READ_BYTES)
-    return io.BufferedReader(_Passed(head, file, encoding), MOVED_READ_BYTES)
+            return prefixed(head.removeprefix(codecs.BOM_UTF8), file)
+        file = io.BufferedReader(unpack(prefixed(head, file)), MOVED_READ_BYTES)
 
 
 @contextlib.contextmanager

@@ -9,7 +9,7 @@ from typing import Final
 
 from shmcache.errors import ConfigError, DamagedFile
 from shmcache.limits import AOF_MANIFEST_BYTES_MAX, AOF_TRANSACTION_BYTES_MAX, MOVED_RECORD_BYTES_MAX
-from shmcache.text_files import decoded
+from shmcache.protocol.files import decode_text
 
 MANIFEST_SUFFIX: Final = ".manifest"
 _PART_NAME: Final = re.compile(r"\.\d+\.(base\.(rdb|aof)|incr\.aof)(\.\w+)?$")
@@ -53,7 +53,7 @@ def read_manifest(path: Path) -> list[Path]:
     if len(data) > AOF_MANIFEST_BYTES_MAX:
         raise ConfigError(f"{path}: a manifest has at most {AOF_MANIFEST_BYTES_MAX} bytes")
     parts: dict[tuple[str, int], Path] = {}
-    for number, line in enumerate(decoded(data, str(path)).split("\n"), 1):
+    for number, line in enumerate(decode_text(data, path).split("\n"), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         try:

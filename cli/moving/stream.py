@@ -109,7 +109,7 @@ def read_stream(file: io.BufferedReader, name: str) -> Iterator[tuple[int, Recor
                 records += 1
                 yield line, _record(item, name, line)
     except UNREADABLE as error:
-        raise BadStream(name, line + 1, f"cannot be decompressed or decoded: {error}") from None
+        raise BadStream(name, line + 1, f"cannot be decompressed: {error}") from None
     if not line:
         raise BadStream(name, 1, "the input is empty")
     if has_header:
@@ -125,13 +125,11 @@ def _check_header(item: dict[str, Any], name: str, line: int) -> bool:
 def _json_items(file: io.BufferedReader, name: str) -> Iterator[tuple[int, dict[str, Any]]]:
     line = 0
     while read := file.readline(MOVED_RECORD_BYTES_MAX + 1):
+        line += 1
         if len(read) > MOVED_RECORD_BYTES_MAX:
-            raise BadStream(name, line + 1, f"longer than {MOVED_RECORD_BYTES_MAX} bytes")
-        # Lines may end as on an old Macintosh; within a text of JSON there is no such character.
-        for text in read.rstrip(b"\r\n").split(b"\r"):
-            line += 1
-            for item in _objects(text.strip(), name, line):
-                yield line, item
+            raise BadStream(name, line, f"longer than {MOVED_RECORD_BYTES_MAX} bytes")
+        for item in _objects(read.strip(), name, line):
+            yield line, item
 
 
 def _objects(text: bytes, name: str, line: int) -> list[dict[str, Any]]:
@@ -144,6 +142,8 @@ def _objects(text: bytes, name: str, line: int) -> list[dict[str, Any]]:
         raise BadStream(name, line, f"not JSON: byte {error.object[error.start]:#04x} is not valid UTF-8: save the file as UTF-8") from None
     except (ValueError, RecursionError) as error:
         hint = "; each record must be on one line (use jq -c)" if text.startswith(b"{") and not text.endswith(b"}") else ""
+        if b"\0" in text or b"\r" in text:
+            hint = "; save the file as UTF-8, with LF or CRLF line ends"
         raise BadStream(name, line, f"not JSON: {error}{hint}") from None
     items = found if isinstance(found, list) else [found]
     if not all(isinstance(item, dict) for item in items):
@@ -171,7 +171,7 @@ def _msgpack_items(file: io.BufferedReader, name: str) -> Iterator[tuple[int, di
                 line += 1
                 ended = unpacker.tell()
                 if not isinstance(item, dict):
-                    raise BadStream(name, line, "neither JSON lines nor msgpack: not a map")
+                    raise BadStream(name, line, "neither JSON lines nor msgpack: not a map; if it is text, save the file as UTF-8")
                 yield line, item
         except (ValueError, msgpack.UnpackException, RecursionError) as error:
             raise BadStream(name, line + 1, f"neither JSON lines nor msgpack: {error}") from None

@@ -7,6 +7,7 @@ import os
 import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import urllib3
@@ -14,8 +15,8 @@ import urllib3
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
 from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
 from ..protocol.connections.password_files import password_in, password_warning
-from ..protocol.connections.secret_files import check_private, pem_file
-from ..text_files import read_text
+from ..protocol.connections.secret_files import check_private, pem_fault
+from ..protocol.files import decode_text
 from .etcd_pool import open_pool
 from .settings import EtcdSettings
 
@@ -370,8 +371,8 @@ def _passwords(path: str) -> list[str]:
         return [""]
     check_private("etcd_password_file:", path)
     try:
-        text = read_text(path).rstrip("\n")
-        return list(dict.fromkeys([password_in(text.encode()) or text, text]))
+        text = decode_text(Path(path).read_bytes(), path).rstrip("\n")
+        return list(dict.fromkeys([password_in(text) or text, text]))
     except OSError as error:
         raise ConfigError(f"etcd_password_file: {path}: {error.strerror}") from None
 
@@ -394,19 +395,21 @@ def _tls_version(settings: EtcdSettings) -> list[tuple[int, int, int]]:
 
 def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
     try:
-        with pem_file(settings.ca) as ca:
-            context = ssl.create_default_context(cafile=ca or None)
+        context = ssl.create_default_context(cafile=settings.ca or None)
     except OSError as error:
-        raise ConfigError(f"etcd_ca: {settings.ca} is not a readable PEM certificate: {error}") from None
+        raise ConfigError(
+            f"etcd_ca: {settings.ca} is not a readable PEM certificate: {pem_fault(error)}"
+        ) from None
     # Python sets it, and then refuses certificates that etcd accepts, such as
     # those without an authority key identifier. The chain and the host name are verified all the same.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if settings.cert:
         try:
             # An empty password, or OpenSSL would prompt for that of an encrypted key.
-            with pem_file(settings.cert) as cert, pem_file(settings.key) as key:
-                context.load_cert_chain(cert, key or None, password="")
+            context.load_cert_chain(settings.cert, settings.key or None, password="")
         except OSError as error:
             files = f"{settings.cert} and {settings.key or 'the key in it'}"
-            raise ConfigError(f"etcd_cert: {files} are not a PEM certificate and its key: {error}") from None
+            raise ConfigError(
+                f"etcd_cert: {files} are not a PEM certificate and its key: {pem_fault(error)}"
+            ) from None
     return context

@@ -9,6 +9,7 @@ import os
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, Literal, get_args, get_origin
 
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -16,7 +17,7 @@ from pydantic.fields import FieldInfo
 
 from ..errors import ConfigError
 from ..option_values import format_size, parse_size
-from ..text_files import read_text
+from ..protocol.files import decode_text
 from .cluster_options import ClusterConfig
 from .collection_options import CollectionsConfig
 from .observing_options import LogConfig, MetricsConfig
@@ -110,7 +111,7 @@ assert len(_BY_NAME) == len(OPTIONS), "option names are flags and variables: uni
 
 def _from_file(path: str) -> dict[str, Any]:
     try:
-        tables = tomllib.loads(read_text(path))
+        tables = tomllib.loads(decode_text(Path(path).read_bytes(), path))
     except OSError as error:
         raise ConfigError(f"configuration file {path}: {error.strerror}") from None
     except tomllib.TOMLDecodeError as error:

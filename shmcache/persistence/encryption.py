@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from ..errors import ConfigError, WrongKey
 from ..limits import DATA_KEYS_MAX, KEY_FILE_BYTES_MAX
 from ..protocol.connections.secret_files import read_secret
-from ..text_files import decoded
+from ..protocol.files import decode_text
 from .blocks import FILE_ID_BYTES
 
 KEY_BYTES: Final = 32
@@ -97,7 +97,7 @@ def _parse_key(line: str) -> bytes | None:
 def load_cipher(path: str | Path) -> FileCipher:
     """The keys of a key file. Raises ConfigError."""
     text = read_secret("data_key_file:", path, KEY_FILE_BYTES_MAX)
-    lines = [line.strip() for line in decoded(text, str(path), "replace").splitlines()]
+    lines = [line.strip() for line in decode_text(text, path).splitlines()]
     lines = [line for line in lines if line and not line.startswith("#")]
     if len(text) > KEY_FILE_BYTES_MAX or not 1 <= len(lines) <= DATA_KEYS_MAX:
         raise ConfigError(f"data_key_file: {path} must contain 1 to {DATA_KEYS_MAX} keys, one per line")

@@ -105,7 +105,7 @@ def test_forms_of_the_variable(monkeypatch, text):
     assert secret_keys(()) == (NEW.encode(), OLD.encode())
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     "text",
     [
@@ -129,7 +129,7 @@ def test_forms_of_the_file(key_file, text, encoding):
         (f"Pickle key of the shop\n{NEW}".encode(), "line 1: a key needs at least 16"),
         (f"{NEW}\n{OLD} # old".encode(), "line 2: a key needs"),
         (f"{NEW}\u200b".encode(), "printable ASCII"),
-        (bytes(range(128, 160)), "openssl rand -hex"),
+        (bytes(range(1, 9)) * 4, "openssl rand -hex"),
         (f"{VARIABLE}={NEW}".encode(), "only the key"),
         (NEW.encode() * 4000, "no key file"),
     ],

@@ -136,13 +136,11 @@ def test_by_hand(target: RunningInstance):
 LINES = ['{"key":"n","type":"STRING","value":1.10,"expires_ms":"4102444800000"}', '{"key":"ü","value":5,"expires_ms":4102444800000.0}']
 SAVED = {
     "byte-order mark": "\n".join(LINES).encode("utf-8-sig"),
-    "UTF-16": "\r\n".join(LINES).encode("utf-16"),
-    "UTF-16 without a mark": "\n".join(LINES).encode("utf-16-le"),
-    "old Macintosh": "\r".join(LINES).encode(),
+    "Windows": "\r\n".join(LINES).encode(),
     "list": f"[{','.join(LINES)}]".encode(),
     "list in lines": ("[\n  " + ",\n  ".join(LINES) + "\n]\n").encode(),
     "gzip": gzip.compress("\n".join(LINES).encode()),
-    "xz": lzma.compress("\n".join(LINES).encode("utf-16")),
+    "xz": lzma.compress("\n".join(LINES).encode("utf-8-sig")),
 }
 
 
@@ -195,6 +193,8 @@ def test_wrong_streams(target: RunningInstance):
             assert client.get("good") == b"1" or "is empty" in words, name
     for data in (b"\x28\xb5\x2f\xfdxxxxxxxxxx", bytes(100), b"hello\n"):
         refused(shmcache("snapshot", "import", "-", target.name, stdin=data), "line 1")
+    for data in (*map(GOOD.decode().encode, ("utf-16", "utf-16-le", "utf-16-be")), "\r".join(LINES).encode()):
+        refused(shmcache("snapshot", "import", "-", target.name, stdin=data), "line 1", "save the file as UTF-8")
     refused(shmcache("snapshot", "import", "-", "no-such", stdin=GOOD), "no-such", code=2)
     refused(shmcache("snapshot", "import", "/no/such/file", target.name), "No such file")
 

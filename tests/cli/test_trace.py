@@ -84,7 +84,7 @@ SAVED = {
 }
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("form", SAVED)
 def test_as_people_save_them(tmp_path: Path, form: str, encoding: str):
     """The same requests, whatever a spreadsheet or an editor made of the file."""

@@ -1,19 +1,27 @@
 """All files with a secret tolerate the same ways of saving text, and keep their secret."""
 
 import contextlib
+import re
 import subprocess
+from pathlib import Path
 
 import pytest
 import redis
 
 from shmcache.cache.encoding.pickle_keys import FILE_VARIABLE, secret_keys
+from shmcache.cli.bench.traces import trace
 from shmcache.cli.cluster.kubernetes.files import read_password
+from shmcache.cli.cluster.kubernetes.node_options import FILE_READERS
+from shmcache.cli.cluster.kubernetes.values import read_values
 from shmcache.cli.doctor.security_checks import read_findings, security_checks
+from shmcache.cli.moving.aof_files import read_manifest
+from shmcache.cluster import etcd as etcd_client
 from shmcache.config import load
 from shmcache.errors import ConfigError
-from shmcache.persistence.encryption import load_cipher
+from shmcache.persistence.encryption import FileCipher, load_cipher
 from shmcache.protocol.connections import curve
 from shmcache.server.common.settings import TlsSettings
+from shmcache.server.gateway.acl.shared import read_users
 from shmcache.server.gateway.tls import make_context
 from shmcache.server.supervisor import resp_address
 from shmcache.server.supervisor.security_findings import findings
@@ -26,8 +34,6 @@ FORMS = {
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "bom": lambda text: text.encode("utf-8-sig"),
-    "utf-16": lambda text: text.encode("utf-16"),
-    "utf-16-be": lambda text: text.encode("utf-16-be"),
     "blank lines": lambda text: f"\n{text} \n\n".encode(),
     "comment": lambda text: f"# production\n{text}".encode(),
 }
@@ -44,34 +50,58 @@ def saved(tmp_path):
     return save
 
 
-def passwords(path):
-    return resp_address._passwords(load({"resp_password_file": path}, environ={}), "resp_password")
+def password_of(path):
+    return resp_address._password(load({"resp_password_file": path}, environ={}), "resp_password")
 
 
 @pytest.mark.parametrize("form", FORMS)
 def test_each_secret_tolerates_each_form(form, saved, tmp_path, monkeypatch):
-    key = load_cipher(saved(SECRET.encode())).key_id
+    key = FileCipher([bytes.fromhex(SECRET)], "").key_id
     path = saved(FORMS[form](f"{SECRET}\n"))
     monkeypatch.setenv(FILE_VARIABLE, path)
     assert secret_keys(()) == (read_password(path),) == (SECRET.encode(),)
     assert load_cipher(path).key_id == key
-    assert passwords(path)[0] == SECRET
+    assert password_of(path) == SECRET
     pair, _ = curve.generate(tmp_path, "node")
     assert curve.load_keypair(saved(FORMS[form](pair.read_text()))) == curve.load_keypair(pair)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_another_encoding_is_refused_with_the_file_and_the_remedy(encoding, saved, monkeypatch):
+    """ASCII in UTF-16 without a mark is valid UTF-8, and would be another password."""
+    path = saved((f"# clé\n{SECRET}" if encoding == "cp1252" else SECRET).encode(encoding))
+    monkeypatch.setenv(FILE_VARIABLE, path)
+    readers = [password_of, etcd_client._passwords, read_password, load_cipher, lambda _: secret_keys(())]
+    readers += [curve.load_keypair, curve.load_allowed, curve.load_peers, lambda path: load({}, path, {})]
+    readers += [read_values, read_manifest, FILE_READERS["data_key_file"]]
+    if encoding != "cp1252":
+        readers += [read_users, trace.read, *FILE_READERS.values()]
+    for read in readers:
+        with pytest.raises(ConfigError, match=f"{re.escape(path)}, line 1: .*save the file as UTF-8$"):
+            read(path if read in (password_of, curve.load_peers) else Path(path))
 
 
 def test_a_data_key_may_have_quotes_like_a_pickle_key(saved):
     assert load_cipher(saved(f' "{SECRET}" '.encode())).key_id == load_cipher(saved(SECRET.encode())).key_id
 
 
-def test_a_tls_key_tolerates_each_form(saved):
+def test_pem_files_are_utf_8(saved):
     words = "req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout -".split()
     pem = subprocess.run([program_or_skip("openssl"), *words], capture_output=True, text=True, check=True)
-    for form in FORMS.values():
-        path = saved(form(pem.stdout))
-        make_context(
-            TlsSettings(listen="", host="", port=0, cert=path, key=path, ca=path, clients="required")
-        )
+    path = saved(b"")
+    files = {"cert": path, "key": path, "ca": path}
+    loaders = [
+        lambda: make_context(TlsSettings(listen="", host="", port=0, clients="required", **files)),
+        lambda: etcd_client._tls_context(etcd_client.EtcdSettings(urls=(), **files)),
+    ]
+    for load_files in loaders:
+        for form in FORMS.keys() - {"cr"}:
+            saved(FORMS[form](pem.stdout))
+            load_files()
+        for encoding in ("utf-16", "utf-16-le", "utf-16-be"):
+            saved(pem.stdout.encode(encoding))
+            with pytest.raises(ConfigError, match=f"{re.escape(path)}.*saved as UTF-8"):
+                load_files()
 
 
 @pytest.mark.parametrize(
@@ -79,21 +109,20 @@ def test_a_tls_key_tolerates_each_form(saved):
     [
         (b"two words", None),
         (b"#word", None),
-        (b"w\xf6rd", None),
+        ("wörd".encode(), None),
         (b"word  ", "white space"),
         (b"\tword", "white space"),
         (b" ", "white space"),
         ("word\N{NO-BREAK SPACE}".encode(), "white space"),
         ("word\N{ZERO WIDTH SPACE}".encode(), "invisible"),
-        (b"#\x01\rx", "invisible"),
-        (b"\x00\xd8", "invisible"),
+        (b"#\x01x", "invisible"),
         (b'"word"', "quotes"),
         (b"# to be filled in", "comment"),
     ],
 )
 def test_a_single_line_is_the_password_as_it_stands(saved, password, warning):
     path = saved(password + b"\n")
-    assert passwords(path) == [password.decode(errors="surrogateescape")]
+    assert password_of(path) == password.decode()
     found = findings(load({"resp_password_file": path}, environ={}))["doubtful_passwords"]
     assert [warning in each["text"] for each in found] == ([True] if warning else [])
 
@@ -101,21 +130,20 @@ def test_a_single_line_is_the_password_as_it_stands(saved, password, warning):
 @pytest.mark.parametrize("content", [b"", b"\n\n", b"old\nnew\n", b"# one\n#two\n", b"x" * 100_000], ids=len)
 def test_an_ambiguous_password_file_is_refused(saved, content):
     with pytest.raises(ConfigError, match="must hold one line"):
-        passwords(saved(content))
+        password_of(saved(content))
 
 
 def test_the_server_and_doctor_warn_of_trailing_spaces(saved):
-    """Earlier releases took the byte-order mark for a part of the password, so that login works too."""
     path = saved("hunter2 \r\n".encode("utf-8-sig"))
     with running_instance(workers=1, memory="64MB", resp="127.0.0.1:0", resp_password_file=path) as instance:
         (check,) = security_checks(instance.name, read_findings(instance.name, 60))
         for text in (instance.ready_line, instance.log(), str(check)):
             assert "white space" in text and path in text and "hunter2" not in text
-        for password in ("hunter2 ", "\ufeffhunter2 "):
-            with redis.Redis("127.0.0.1", instance.resp_port, password=password, retry=None) as client:
-                assert client.ping()
+        with redis.Redis("127.0.0.1", instance.resp_port, password="hunter2 ", retry=None) as client:
+            assert client.ping()
+            for password in ("hunter2", "\ufeffhunter2 "):
                 with pytest.raises(redis.AuthenticationError):
-                    client.auth("hunter2")
+                    client.auth(password)
 
 
 def test_manifests_warn_of_trailing_spaces(saved, capsys):

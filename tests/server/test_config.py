@@ -93,15 +93,13 @@ def test_policies_are_the_engines() -> None:
 SAVED = {
     "mark": lambda text: text.encode("utf-8-sig"),
     "windows": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
-    "utf-16": lambda text: text.encode("utf-16"),
-    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
     "old mac": lambda text: text.replace("\n", "\r").encode(),
 }
 
 
 @pytest.mark.parametrize("way", SAVED)
 def test_files_may_be_saved_by_any_editor(tmp_path: Path, way: str) -> None:
-    """Options, authorized keys, key files, data keys: an encoding that tells itself changes nothing."""
+    """Options, authorized keys, key files, data keys: a byte-order mark or other line ends change nothing."""
     saved = SAVED[way]
     file = tmp_path / "s.toml"
     file.write_bytes(saved('# Zürich\n[Persistence]\ndata-dir = "/srv/Zürich"\n[memory]\nMemory = "2GB"\n'))

@@ -18,6 +18,7 @@ import numpy as np
 
 from shmcache._engine import MAX_VALUE_BYTES
 from shmcache.errors import ConfigError
+from shmcache.protocol.files import decode_text
 
 from ...common.files import UNREADABLE, opened
 from .trace_columns import Columns, is_totals_row, named_columns, names_both, names_key
@@ -113,6 +114,8 @@ def _rows(stream: io.BufferedIOBase, path: Path) -> Iterator[tuple[int, list[byt
     # Also those that end as on an old Macintosh.
     lines = enumerate((line for block in stream for line in block.splitlines()), 1)
     begin = list(itertools.islice(lines, _LOOKED_AT))
+    # Key ids are only compared, so they may be any bytes. UTF-16 is refused.
+    decode_text(b"\n".join(line for _, line in begin), path, "replace")
     written = [(number, line.strip(b" ")) for number, line in begin if line.strip(b"; \t,") and not _is_comment(line)]
     # The first may have unknown names of columns.
     first, mark = _header(written) or (1, _separator([line.strip() for _, line in written[1:] or written]))

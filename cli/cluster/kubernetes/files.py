@@ -9,13 +9,16 @@ from shmcache.errors import ConfigError
 from shmcache.limits import KUBERNETES_FILE_BYTES_MAX, RESP_SECRET_BYTES_MAX
 from shmcache.protocol.connections import curve
 from shmcache.protocol.connections.password_files import password_in, password_warning
+from shmcache.protocol.files import decode_text
 
 
-def read_file(path: Path) -> bytes:
+def read_file(path: Path, errors: str = "strict") -> bytes:
+    """The bytes of a text file, unless a pod would refuse their encoding."""
     with open(path, "rb") as file:
         content = file.read(KUBERNETES_FILE_BYTES_MAX + 1)
     if len(content) > KUBERNETES_FILE_BYTES_MAX:
         raise ConfigError(f"{path} has more than {KUBERNETES_FILE_BYTES_MAX} bytes")
+    decode_text(content, path, errors)
     return content
 
 
@@ -24,7 +27,7 @@ def read_password(path: Path) -> bytes:
     content = read_file(path)
     if not content.strip(b"\r\n"):
         raise ConfigError(f"{path} is empty")
-    password = password_in(content).encode(errors="surrogateescape")
+    password = password_in(decode_text(content, path)).encode()
     if not 0 < len(password) <= RESP_SECRET_BYTES_MAX:
         raise ConfigError(f"{path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
     if warning := password_warning(path):

@@ -7,6 +7,7 @@ import posixpath
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -41,9 +42,11 @@ PORT_NAMES: Final = {
 }
 """Options that open a port to other pods, and its name in the pod and the Services."""
 FILE_READERS: Final[Mapping[str, Callable[[Path], bytes]]] = {
-    **dict.fromkeys(("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"), read_file),
-    **dict.fromkeys(("resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file"), read_file),
-    "data_key_file": read_file,
+    **dict.fromkeys(
+        ("etcd_ca", "etcd_cert", "etcd_key", "resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file"),
+        partial(read_file, errors="replace"),
+    ),
+    **dict.fromkeys(("etcd_password_file", "data_key_file"), read_file),
     "resp_sentinel_password_file": read_password,
     "operator_keys": read_public_keys,
 }

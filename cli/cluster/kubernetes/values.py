@@ -16,7 +16,7 @@ from pydantic.alias_generators import to_camel, to_snake
 
 from shmcache.errors import ConfigError
 from shmcache.limits import KUBERNETES_VALUES_DEPTH_MAX, KUBERNETES_VALUES_MAX
-from shmcache.text_files import decoded
+from shmcache.protocol.files import decode_text
 
 from .files import read_file
 
@@ -222,7 +222,7 @@ def _plain(node: yaml.Node, budget: Iterator[int], depth: int = 0) -> Any:
 
 def read_values(path: Path) -> Values:
     """Raises ConfigError, OSError. No message shows a variable's value, which may be a secret."""
-    text = decoded(read_file(path), str(path))
+    text = decode_text(read_file(path), path)
     # In text that is pasted from a web page. YAML would take it as a part of the key.
     if found := re.search(r"^[ -]*([\w./-]+:)?\xa0", text, re.MULTILINE):
         line = text.count("\n", 0, found.start()) + 1

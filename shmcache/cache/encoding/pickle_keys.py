@@ -7,7 +7,7 @@ from typing import Final
 
 from ...errors import ConfigError
 from ...limits import PICKLE_KEY_CHARACTERS_MIN, PICKLE_KEY_FILE_BYTES_MAX
-from ...text_files import decoded
+from ...protocol.files import decode_text
 
 Keys = str | bytes | Sequence[str | bytes]
 VARIABLE: Final = "SHMCACHE_PICKLE_KEY"
@@ -54,7 +54,7 @@ def _from_file(path: str) -> list[str]:
     if len(data) > PICKLE_KEY_FILE_BYTES_MAX:
         raise ConfigError(f"{source} has over {PICKLE_KEY_FILE_BYTES_MAX} bytes, so it is no key file")
     keys = []
-    for number, line in enumerate(decoded(data, source, "replace").split("\n"), 1):
+    for number, line in enumerate(decode_text(data, source).split("\n"), 1):
         if not line.lstrip().startswith("#"):
             keys += _keys_in(line, f"{source}, line {number}")
     if not keys:

@@ -19,7 +19,7 @@ from zmq.utils import z85
 
 from ...errors import ConfigError
 from ...limits import ALLOWED_BYTES_MAX, ALLOWED_KEYS_MAX
-from ...text_files import read_text
+from ..files import decode_text
 from .host_addresses import host_of as host_of
 from .secret_files import check_private
 
@@ -97,7 +97,7 @@ def _load(path: Path | str) -> tuple[bytes, bytes | None]:
     try:
         if os.path.getsize(path) > ALLOWED_BYTES_MAX:
             raise ConfigError(f"key file {path} is over {ALLOWED_BYTES_MAX} bytes")
-        found = dict(_KEY_LINE.findall(read_text(path)))
+        found = dict(_KEY_LINE.findall(decode_text(Path(path).read_bytes(), path)))
     except OSError as error:
         raise ConfigError(
             f"{path} is neither a public key nor a readable key file: {error.strerror or error}"
@@ -135,7 +135,7 @@ def load_allowed(path: Path | str) -> dict[bytes, str]:
 
 def _lines(path: Path) -> list[tuple[bytes, str]]:
     found = []
-    for number, line in enumerate(read_text(path).splitlines(), 1):
+    for number, line in enumerate(decode_text(path.read_bytes(), path).splitlines(), 1):
         words = line.split()
         if not words or words[0] == "#":
             continue
@@ -162,7 +162,7 @@ def authorize(path: Path | str, key: bytes, name: str) -> Path:
     if not path.is_file():
         path, text = path / f"{name}.pub", f'curve\n    public-key = "{key.decode()}"\n'
     else:
-        old = read_text(path)
+        old = decode_text(path.read_bytes(), path)
         text = old + ("" if old.endswith("\n") or not old else "\n") + line
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -2,14 +2,9 @@
 
 import os
 import stat
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ...errors import ConfigError
-from ...limits import PEM_CONVERTED_BYTES_MAX
-from ...text_files import decoded
-from . import kernel
 
 
 def check_private(what: str, path: Path | str, *, opened: int | None = None) -> None:
@@ -25,24 +20,11 @@ def check_private(what: str, path: Path | str, *, opened: int | None = None) -> 
         raise ConfigError(f"{what} {path} has mode {mode:04o}, so other users can access the secret: chmod 600 {path}")
 
 
-@contextmanager
-def pem_file(path: str) -> Iterator[str]:
-    """A path for OpenSSL, which reads no UTF-16, lone carriage returns or indented lines.
-
-    Such a file is converted in memory. OpenSSL reports what is wrong with any other.
-    """
-    data = converted = b""
-    with suppress(OSError, ConfigError):
-        if os.path.isfile(path) and os.path.getsize(path) <= PEM_CONVERTED_BYTES_MAX:
-            data = Path(path).read_bytes()
-            converted = "\n".join(map(str.strip, decoded(data, path).split("\n"))).encode()
-    if converted in (b"", data):
-        yield path
-        return
-    with open(kernel.memfd_create("pem"), "wb") as copy:
-        copy.write(converted)
-        copy.flush()
-        yield f"/proc/self/fd/{copy.fileno()}"
+def pem_fault(error: OSError) -> str:
+    """Why the `ssl` module could not load a file. OpenSSL finds no PEM in text of another encoding."""
+    reason = str(getattr(error, "reason", None) or error.strerror or error)
+    is_unparsed = "PEM" in reason or "NO_CERTIFICATE" in reason
+    return f"{reason}; PEM files must be saved as UTF-8 with LF or CRLF, unindented" if is_unparsed else reason
 
 
 def read_secret(what: str, path: Path | str, bytes_max: int) -> bytes:

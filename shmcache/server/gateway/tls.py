@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ..._engine import EngineError, TlsContext
 from ...errors import ConfigError
-from ...protocol.connections.secret_files import check_private, pem_file
+from ...protocol.connections.secret_files import check_private, pem_fault
 from ..common.settings import TlsSettings
 
 _FILES: Final = ("cert", "key")
@@ -17,39 +17,30 @@ _LIBRARIES: Final = [getattr(_ssl, "__file__", "libssl.so"), "libssl.so.3", "lib
 
 def make_context(settings: TlsSettings) -> TlsContext:
     """TLS 1.2 or later. With a CA, clients show a certificate that it signed: all of them, or those that want to. Raises ConfigError."""
-    with pem_file(settings.cert) as cert, pem_file(settings.key) as key, pem_file(settings.ca) as ca:
-        return _make_context(settings, cert, key, ca)
-
-
-def _make_context(settings: TlsSettings, cert: str, key: str, ca: str) -> TlsContext:
     # The `ssl` module tries the files first, because it says what is wrong with them.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _load(context, settings, cert, key)
+    _load(context, settings)
     if settings.ca:
         try:
-            context.load_verify_locations(ca)
+            context.load_verify_locations(settings.ca)
         except (OSError, ssl.SSLError) as error:
-            raise ConfigError(f"resp_tls_ca: {settings.ca}: {_reason(error)}") from None
+            raise ConfigError(f"resp_tls_ca: {settings.ca}: {pem_fault(error)}") from None
     try:
-        return TlsContext(_LIBRARIES, os.fsencode(cert), os.fsencode(key), os.fsencode(ca), settings.clients == "required")
+        return TlsContext(_LIBRARIES, os.fsencode(settings.cert), os.fsencode(settings.key), os.fsencode(settings.ca), settings.clients == "required")
     except EngineError as error:
         raise ConfigError(f"resp_tls: {error}") from None
 
 
-def _load(context: ssl.SSLContext, settings: TlsSettings, cert: str, key: str) -> None:
+def _load(context: ssl.SSLContext, settings: TlsSettings) -> None:
     check_private("resp_tls_key:", settings.key)
 
     def no_passphrase() -> str:
         raise ConfigError(f"resp_tls_key: {settings.key} is encrypted: only keys without a passphrase are supported")
 
     try:
-        context.load_cert_chain(cert, key, no_passphrase)
+        context.load_cert_chain(settings.cert, settings.key, no_passphrase)
     except (OSError, ssl.SSLError) as error:
-        raise ConfigError(f"resp_tls_cert: {settings.cert} with {settings.key}: {_reason(error)}") from None
-
-
-def _reason(error: OSError) -> str:
-    return (error.reason if isinstance(error, ssl.SSLError) else error.strerror) or str(error)
+        raise ConfigError(f"resp_tls_cert: {settings.cert} with {settings.key}: {pem_fault(error)}") from None
 
 
 class Certificates:

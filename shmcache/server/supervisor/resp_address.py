@@ -12,8 +12,9 @@ from ...config import Config
 from ...errors import ConfigError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
 from ...protocol.connections.curve import is_loopback
-from ...protocol.connections.password_files import accepted_passwords
+from ...protocol.connections.password_files import password_in
 from ...protocol.connections.secret_files import read_secret
+from ...protocol.files import decode_text
 from ...protocol.connections.socket_files import private_socket
 from ..common.paths import remove_socket
 from ..common.settings import GatewaySettings
@@ -36,7 +37,7 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
 
     options = config.resp
     first = ported[0]
-    default = begin(plan.folder, plan.instance, options.resp_acl_file, _passwords(config, "resp_password"), log)
+    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config, "resp_password"), log)
     held.callback(users_path(plan.folder, plan.instance).unlink, missing_ok=True)
     # The supervisor keeps the object open, so all gateways share it even after its name is unlinked.
     turn = held.enter_context(new_turn(plan.instance, plan.gid))
@@ -54,8 +55,8 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
         if not encrypted:
             log.warning("passwords and data cross the network unencrypted: this RESP address has no TLS", listen=listen)
     if first.sentinel or first.sentinel_tls:
-        passwords = _passwords(config, "resp_sentinel_password")
-        held.callback(sentinel_user.store(plan.folder, plan.instance, passwords).unlink, missing_ok=True)
+        password = _password(config, "resp_sentinel_password")
+        held.callback(sentinel_user.store(plan.folder, plan.instance, password).unlink, missing_ok=True)
     kept: tuple[int, ...] = ()
     if first.tls:
         make_context(first.tls)
@@ -89,17 +90,16 @@ def addresses(ported: Sequence[GatewaySettings]) -> list[tuple[str, str]]:
     return found + ([("RESP", f"unix://{first.path}")] if first.path else [])
 
 
-def _passwords(config: Config, option: str) -> list[str]:
-    """From the option or its `_file`. Raises ConfigError."""
+def _password(config: Config, option: str) -> str:
+    """From the option or its `_file`; empty if neither is set. Raises ConfigError."""
     password: str = getattr(config.resp, option)
     path = getattr(config.resp, f"{option}_file")
     if not path:
-        return [password] if password else []
+        return password
     if password:
         raise ConfigError(f"{option}_file: {option} is set too: use only one of them")
     text = read_secret(f"{option}_file:", path, RESP_SECRET_BYTES_MAX)
-    found = accepted_passwords(text)
-    if not found or len(text) > RESP_SECRET_BYTES_MAX:
+    if len(text) > RESP_SECRET_BYTES_MAX or not (found := password_in(decode_text(text, path))):
         raise ConfigError(f"{option}_file: {path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
     return found
 

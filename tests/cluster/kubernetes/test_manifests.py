@@ -219,7 +219,7 @@ def test_each_change_of_the_secret_replaces_the_nodes_but_not_etcd(generate, tmp
 
 def test_the_password_is_the_same_however_its_file_was_saved(generate, tmp_path):
     generate(*OWN_ETCD)
-    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         (tmp_path / "keys/password").write_bytes("pässword\r\n".encode(encoding))
         assert (
             files_of(parsed(generate(*OWN_ETCD))["Secret", "shop-client"])["password"] == "pässword".encode()

@@ -42,8 +42,7 @@ def test_a_file_means_the_same_however_it_was_saved(generate):
     expected = parsed(generate(*OWN_ETCD, values=text))
     for saved in (
         text.replace("\n", "\r\n").encode("utf-8-sig"),
-        text.replace("\n", "\r\n").encode("utf-16"),
-        text.replace("\n", " \r").encode("utf-16-be"),
+        text.replace("\n", " \r").encode(),
         f"---\n{text.rstrip()}",
         json.dumps(yaml.safe_load(text)),
     ):

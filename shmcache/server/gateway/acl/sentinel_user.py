@@ -19,10 +19,10 @@ def _path(folder: Path, instance: str) -> Path:
     return folder / f"{instance}.sentinel-user"
 
 
-def store(folder: Path, instance: str, passwords: list[str]) -> Path:
+def store(folder: Path, instance: str, password: str) -> Path:
     """For the gateways, whose settings other users of the host may read. Raises ConfigError."""
     user, path = User(DEFAULT), _path(folder, instance)
-    login = [f">{password}" for password in passwords] or ["nopass", "-sentinel|failover"]
+    login = [f">{password}"] if password else ["nopass", "-sentinel|failover"]
     for rule in ("on", "&*", *(f"+{name}" for name in _COMMANDS), *login):
         user.apply(rule)
     try:

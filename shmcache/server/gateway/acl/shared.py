@@ -17,7 +17,7 @@ from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
 from ....protocol.shm.names import users_name
 from ....protocol.shm.regions import create_region, unlink_own, unlink_region
-from ....text_files import decoded
+from ....protocol.files import decode_text
 from ...common.paths import replace_file
 from .users import DEFAULT, BadRule, User, default_user, parse
 
@@ -38,7 +38,8 @@ def read_text(path: Path) -> str:
         data = file.read(ACL_FILE_BYTES_MAX + 1)
     if len(data) > ACL_FILE_BYTES_MAX:
         raise BadRule(f"the file has more than {ACL_FILE_BYTES_MAX} bytes")
-    return decoded(data, str(path), "surrogateescape")
+    # ACL SAVE writes names and key patterns as clients sent them, in any bytes.
+    return decode_text(data, path, "surrogateescape")
 
 
 def read_users(path: Path) -> dict[str, User]:
@@ -64,7 +65,7 @@ def _bytes_of(users: Iterable[User]) -> int:
     return sum(len(user.line) + 1 for user in users)
 
 
-def begin(folder: Path, instance: str, acl_file: str, passwords: list[str], log: Any = None) -> User:
+def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = None) -> User:
     """Write what all gateways begin with; returns the default user. Raises ConfigError."""
     file = Path(acl_file)
     # ACL SAVE makes a file that is not there yet.
@@ -72,8 +73,8 @@ def begin(folder: Path, instance: str, acl_file: str, passwords: list[str], log:
     for user in users.values() if log is not None else ():
         user.log_unsupported(log)
     if DEFAULT not in users:
-        users = {DEFAULT: default_user(*passwords)} | users
-    elif log is not None and passwords and set(default_user(*passwords).passwords) != set(users[DEFAULT].passwords):
+        users = {DEFAULT: default_user(password)} | users
+    elif log is not None and password and set(default_user(password).passwords) != set(users[DEFAULT].passwords):
         log.warning("resp_password is ignored: the ACL file defines the user default with other passwords", path=acl_file)
     path = users_path(folder, instance)
     try:

@@ -157,10 +157,10 @@ def _checked(text: str) -> str:
     return text
 
 
-def default_user(*passwords: str) -> User:
-    """The one that new connections are: it may do everything, with one of these passwords or without any."""
+def default_user(password: str = "") -> User:
+    """The one that new connections are: it may do everything, with this password or without any."""
     user = User(DEFAULT)
-    for rule in ("on", *([f">{password}" for password in passwords] or ["nopass"]), "~*", "&*", "+@all"):
+    for rule in ("on", f">{password}" if password else "nopass", "~*", "&*", "+@all"):
         user.apply(rule)
     return user
 
