@@ -69,17 +69,6 @@ def plain(file: Any) -> io.BufferedReader:
 
 
 @contextlib.contextmanager
-def naming(path: Path) -> Iterator[None]:
-    """Errors while a file is written name it: a full disk's does not."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno and not error.filename:
-            error.filename = str(path)
-        raise
-
-
-@contextlib.contextmanager
 def opened(name: str) -> Iterator[tuple[io.BufferedReader, int, Callable[[], int]]]:
     """A file, `-`: stdin, plain; its size as it is stored, 0 if nobody knows, and what tells how much of that is read. Raises ConfigError, OSError."""
     with sys.stdin.buffer if name == "-" else Path(name).open("rb", buffering=MOVED_READ_BYTES) as source:

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -79,7 +78,7 @@ def export(
 @contextlib.contextmanager
 def _output(file: str) -> Iterator[BinaryIO]:
     """Under another name until it is whole; a file that is there is not replaced."""
-    from ..common.files import naming
+    from shmcache.protocol.files import replacing
 
     if file == "-":
         # An export that is cut short is no backup.
@@ -90,18 +89,8 @@ def _output(file: str) -> Iterator[BinaryIO]:
     path = Path(file)
     if path.exists():
         raise ConfigError(f"{path} already exists")
-    beside = path.with_name(f"{path.name}.unfinished")
-    # The file of a killed export would keep its mode and its owner.
-    beside.unlink(missing_ok=True)
-    try:
-        with naming(path), open(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
-            yield out
-            out.flush()
-            os.fsync(out.fileno())
-        beside.rename(path)
-    except BaseException:
-        beside.unlink(missing_ok=True)
-        raise
+    with replacing(path, syncs=True, temporary=f"{path.name}.unfinished") as out:
+        yield out
 
 
 def import_(

@@ -5,7 +5,6 @@ to one process of Redis only: after a restart of Redis a copy begins anew.
 """
 
 import json
-import os
 import re
 import time
 from collections import Counter
@@ -17,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from shmcache._engine import CommandError, make_dump
 from shmcache.errors import ConfigError
 from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX
+from shmcache.protocol.files import replacing
 
-from ..common.files import naming
 from .arrival import TargetState
 from .loading import Counts, Loader
 from .records import COLLECTIONS, LIBRARY, Record, grouped, moved
@@ -57,14 +56,8 @@ class State:
 
     def save(self, path: Path) -> None:
         """Whole or not at all."""
-        beside = path.with_name(f"{path.name}.new")
-        try:
-            with naming(path):
-                beside.write_text(json.dumps({"version": _VERSION} | asdict(self)))
-                os.replace(beside, path)
-        except OSError:
-            beside.unlink(missing_ok=True)
-            raise
+        with replacing(path, temporary=f"{path.name}.new") as file:
+            file.write(json.dumps({"version": _VERSION} | asdict(self)).encode())
 
     def go_on(self, path: Path) -> None:
         """Take up what was noted. Raises ConfigError."""

@@ -1,7 +1,11 @@
-"""Decodes the text files that users give us."""
+"""Decodes the text files that users give us, and replaces files atomically."""
 
+import contextlib
 import io
+import os
+from collections.abc import Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 from ..errors import ConfigError
 
@@ -19,3 +23,35 @@ def decode_text(data: bytes, name: Path | str, errors: str = "strict") -> str:
     except UnicodeDecodeError as error:
         line = 1 + error.object.count(b"\n", 0, error.start)
     raise ConfigError(f"{name}, line {line}: this is not valid UTF-8 text: save the file as UTF-8")
+
+
+@contextlib.contextmanager
+def replacing(
+    path: Path, gid: int = -1, mode: int | None = None, *, syncs: bool = False, temporary: str = ""
+) -> Iterator[BinaryIO]:
+    """A file that atomically replaces `path` if the block succeeds. Raises OSError, with a file name.
+
+    Without a `mode`, only its owner and the group `gid` may read it. With `syncs`, its data are on disk
+    before it gets its name. `temporary` is its name until then.
+    """
+    fresh = path.with_name(temporary or f".{path.name}.{os.getpid()}.new")
+    try:
+        # The file of a killed process would keep its mode and its owner.
+        fresh.unlink(missing_ok=True)
+        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            yield file
+            file.flush()
+            if syncs:
+                os.fsync(file.fileno())
+        if gid >= 0:
+            os.chown(fresh, -1, gid)
+        if gid >= 0 or mode is not None:
+            fresh.chmod(0o640 if mode is None else mode)
+        fresh.rename(path)
+    except BaseException as error:
+        with contextlib.suppress(OSError):
+            fresh.unlink()
+        # The error of a full disk names no file.
+        if isinstance(error, OSError) and error.errno and not error.filename:
+            error.filename = str(path)
+        raise

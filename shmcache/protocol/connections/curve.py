@@ -19,7 +19,7 @@ from zmq.utils import z85
 
 from ...errors import ConfigError
 from ...limits import ALLOWED_BYTES_MAX, ALLOWED_KEYS_MAX
-from ..files import decode_text
+from ..files import decode_text, replacing
 from .host_addresses import host_of as host_of
 from .secret_files import check_private
 
@@ -166,10 +166,8 @@ def authorize(path: Path | str, key: bytes, name: str) -> Path:
         text = old + ("" if old.endswith("\n") or not old else "\n") + line
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        # By rename: a server that reads it at this moment sees the old or the new one.
-        fresh = path.with_name(f".{path.name}.new")
-        fresh.write_text(text)
-        fresh.replace(path)
+        with replacing(path, mode=0o644) as file:
+            file.write(text.encode())
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
     return path

@@ -9,8 +9,8 @@ from typing import Final
 
 import msgpack
 
+from ...protocol.files import replacing
 from ...protocol.shm.names import libraries_name
-from .paths import replace_file
 
 NONE: Final[bytes] = msgpack.packb([])
 """What stands for no libraries."""
@@ -50,7 +50,8 @@ class LibrariesFile:
 
     def write(self, data: bytes) -> None:
         """Raises OSError."""
-        replace_file(self.path, data, self._gid)
+        with replacing(self.path, self._gid) as file:
+            file.write(data)
 
     def remove(self) -> None:
         self.path.unlink(missing_ok=True)

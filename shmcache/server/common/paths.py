@@ -1,6 +1,5 @@
 """Where an instance keeps its unix sockets, and files that live as long as it runs."""
 
-import contextlib
 import grp
 import os
 import stat
@@ -114,25 +113,3 @@ def bell_path(folder: str | Path, instance: str, part: str) -> Path:
 def figures_path(folder: str, instance: str, number: int) -> Path:
     """Of the gateway with this number. Raises ConfigError if the path is too long for a socket."""
     return socket_path(folder, instance, f"gateway{number}")
-
-
-def replace_file(path: Path, data: bytes, gid: int = -1, mode: int = 0o640, *, syncs: bool = False) -> None:
-    """Replace a file atomically. It is private, or has the group `gid` and `mode`.
-
-    `syncs`: the data are on disk before the file gets its name. Raises OSError.
-    """
-    fresh = path.with_name(f".{path.name}.{os.getpid()}.new")
-    try:
-        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            file.write(data)
-            file.flush()
-            if syncs:
-                os.fsync(file.fileno())
-        if gid >= 0:
-            os.chown(fresh, -1, gid)
-            fresh.chmod(mode)
-        fresh.rename(path)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            fresh.unlink()
-        raise

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from ...limits import RUNTIME_TOUCH_S
+from ...protocol.files import replacing
 from ..common.function_libraries import LibrariesFile
-from ..common.paths import remove_socket, replace_file
+from ..common.paths import remove_socket
 
 _KINDS: Final = ("functions", "users")
 
@@ -43,7 +44,8 @@ class RuntimeFiles:
         except FileNotFoundError:
             if path in self._held:
                 data, former = self._held[path]
-                replace_file(path, data, former.st_gid, former.st_mode & 0o777)
+                with replacing(path, former.st_gid, former.st_mode & 0o777) as file:
+                    file.write(data)
             return
         version = status.st_ino, status.st_mtime_ns, status.st_size
         if version != self._seen.get(path):

@@ -7,8 +7,8 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import LimitExceeded, ProtocolError
 from ...limits import IMPORT_NOTE_BYTES_MAX
+from ...protocol.files import replacing
 from ...protocol.shm.names import cutover_name
-from ..common.paths import replace_file
 from ..common.settings import WorkerSettings
 
 _LOCKED: Final = (
@@ -59,7 +59,11 @@ class ImportLock:
     def _keep(self, state: bytes) -> None:
         # On a full /dev/shm the cutover goes on, with its state in this process only.
         with contextlib.suppress(OSError):
-            replace_file(self._kept, state, self._gid) if state else self._kept.unlink()
+            if state:
+                with replacing(self._kept, self._gid) as file:
+                    file.write(state)
+            else:
+                self._kept.unlink()
 
     def call(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Set `token` and the notes, if the present token is `held`. Returns what was there before.

@@ -15,10 +15,9 @@ from typing import Any
 from ...._engine import EngineError, Pages
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
+from ....protocol.files import decode_text, replacing
 from ....protocol.shm.names import users_name
 from ....protocol.shm.regions import create_region, unlink_own, unlink_region
-from ....protocol.files import decode_text
-from ...common.paths import replace_file
 from .users import DEFAULT, BadRule, User, default_user, parse
 
 _TURN_BYTES = 8
@@ -58,7 +57,8 @@ def text_of(users: dict[str, User]) -> str:
 
 def write_users(path: Path, users: dict[str, User], *, syncs: bool = True) -> None:
     """Raises OSError."""
-    replace_file(path, text_of(users).encode("utf-8", "surrogateescape"), syncs=syncs)
+    with replacing(path, syncs=syncs) as file:
+        file.write(text_of(users).encode("utf-8", "surrogateescape"))
 
 
 def _bytes_of(users: Iterable[User]) -> int:

@@ -5,8 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ....protocol.files import replacing
 from ....protocol.shm.directory import DirectorySnapshot
-from ...common.paths import replace_file
 
 HOST: Final = "127.0.0.1"
 
@@ -38,4 +38,5 @@ class AddressFile:
 
     def write(self, address: Address) -> None:
         """Raises OSError."""
-        replace_file(self.path, json.dumps(address._asdict() | {"run": self._run}).encode())
+        with replacing(self.path) as file:
+            file.write(json.dumps(address._asdict() | {"run": self._run}).encode())
