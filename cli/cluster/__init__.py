@@ -10,5 +10,5 @@ handover.py    planned failovers, which the primary's agent performs
 repairs.py     the changes that a command makes in etcd itself (no I/O)
 move_*.py      slot moves: the commands, their requests and plans (no I/O), and their runs
 probes.py      liveness and readiness
-manifests.py   the command that prints kubernetes.py's objects with yaml_text.py
+manifests.py   the command that prints the objects of kubernetes/ as YAML
 """

@@ -3,7 +3,7 @@
 import re
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -75,7 +75,6 @@ def manifests(
     from .kubernetes.node_objects import node_objects, node_resources
     from .kubernetes.node_options import node_options
     from .kubernetes.values import Values, read_values
-    from .kubernetes.yaml_text import documents
 
     if (nodes := sets * (replicas + 1)) > CLUSTER_NODES_MAX:
         raise ConfigError(
@@ -104,7 +103,23 @@ def manifests(
     members = etcd_objects(deployment) if etcd_image else []
     for warning in node.warnings:
         print(f"shmcache: warning: {warning}", file=sys.stderr)
-    print(documents([*members, *node_objects(deployment, node, own_files(keys))]))
+    print(documents([*members, *node_objects(deployment, node, own_files(keys))]), end="")
+
+
+def documents(objects: list[dict[str, Any]]) -> str:
+    """YAML with all strings but words in quotes: Kubernetes reads a bare `y` or `1e3` as another type."""
+    import yaml
+
+    class Dumper(yaml.SafeDumper):
+        def ignore_aliases(self, data: Any) -> bool:
+            return True
+
+        def represent_text(self, text: str) -> yaml.Node:
+            is_word = re.fullmatch(r"[A-Za-z][A-Za-z0-9_./-]+", text)
+            return self.represent_scalar("tag:yaml.org,2002:str", text, None if is_word else '"')
+
+    Dumper.add_representer(str, Dumper.represent_text)
+    return yaml.dump_all(objects, Dumper=Dumper, sort_keys=False, width=sys.maxsize)
 
 
 def _storage_bytes(text: str) -> int:

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from shmcache.cli.cluster.kubernetes.node_options import FILE_READERS, PORT_NAMES
-from shmcache.cli.cluster.kubernetes.yaml_text import documents
+from shmcache.cli.cluster.manifests import documents
 from shmcache.config import OPTIONS
 from shmcache.limits import CLIENT_NODES_MAX
 from shmcache.protocol.connections import curve
@@ -30,6 +30,9 @@ def test_yaml_keeps_every_value_and_its_type():
     texts = ["", "word", "No", "null", "0600", "1e3", "a: b", "a #b", "---", "~", "a\n", '"\\', "\x1b\x85é😀"]
     value = {text: [text, {text: [[text], {}, []]}, -1, True] for text in texts}
     assert json.dumps(list(yaml.safe_load_all(documents([value, value])))) == json.dumps([value, value])
+    # PyYAML alone would leave these bare, and refer to the second list by an alias.
+    bare = ["y", "N", "1e3", "0o17"]
+    assert documents([{"one": bare, "two": bare}]).count('- "y"\n- "N"\n- "1e3"\n- "0o17"\n') == 2
 
 
 def test_a_second_run_keeps_the_keys_and_files_go_into_the_secret(generate, tmp_path):
