@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+import psutil
+
 from .... import _engine
 from ....config import Config, format_size
 from ....errors import LayoutMismatch, ShmcacheError
@@ -77,10 +79,6 @@ def _kept_bytes(instance: str, header: Mapping[str, int]) -> int:
 
 
 def _free_bytes(taken_bytes: int, limit_bytes: int | None) -> int:
-    bounds = [shutil.disk_usage(SHM).free]
-    if limit_bytes is not None:
-        bounds.append(limit_bytes - taken_bytes)
     # /dev/shm may be larger than the memory that the host has left.
-    with contextlib.suppress(OSError), open("/proc/meminfo") as lines:
-        bounds += [int(line.split()[1]) << 10 for line in lines if line.startswith("MemAvailable:")]
-    return min(bounds)
+    free: int = min(shutil.disk_usage(SHM).free, psutil.virtual_memory().available)
+    return free if limit_bytes is None else min(free, limit_bytes - taken_bytes)
