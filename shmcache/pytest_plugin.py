@@ -1,7 +1,4 @@
-"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it.
-
-Every pytest beside the package loads it, so it must import under pytest 6.2 and pluggy 0.13.
-"""
+"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ if TYPE_CHECKING:
     from .testing import Clock
 
 _ISOLATE = "shmcache_isolate"
-_servers: dict[pytest.Config, str] = {}
+_SERVER = pytest.StashKey[str]()
 """The URL of the session's server, once a test has asked for it."""
 
 
@@ -25,7 +22,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(_ISOLATE, text, type="bool", default=False)
 
 
-@pytest.hookimpl(hookwrapper=True)
+@pytest.hookimpl(wrapper=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]:
     """A wrapper runs before the plugins that import the application, such as pytest-django."""
     _isolate(early_config)
@@ -57,11 +54,11 @@ class _EmptyForEachTest:
         from .testing import reset
 
         reset()
-        if pytestconfig in _servers:
+        if _SERVER in pytestconfig.stash:
             # A cache that the application has created during a test with `shmcache_server` stays there.
             # A test may have stopped the server.
             with contextlib.suppress(ShmcacheError):
-                _empty(_servers[pytestconfig])
+                _empty(pytestconfig.stash[_SERVER])
 
 
 def _empty(url: str) -> None:
@@ -97,9 +94,9 @@ def _shmcache_session_server(pytestconfig: pytest.Config) -> Iterator[str]:
     from .testing import temporary_server
 
     with temporary_server() as url:
-        _servers[pytestconfig] = url
+        pytestconfig.stash[_SERVER] = url
         yield url
-        del _servers[pytestconfig]
+        del pytestconfig.stash[_SERVER]
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import atexit
 import contextlib
 import math
 import os
-import sys
 import threading
 import time
 import weakref
@@ -39,11 +38,6 @@ def run[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
             raise error.__cause__ from None
         raise
     raise AssertionError("a coroutine was suspended without an event loop")
-
-
-def threads_stall() -> bool:
-    """Whether no thread runs between requests, which is the default of uWSGI before 2.0.27, or none may start."""
-    return forks.is_before_fork() or not getattr(sys.modules.get("uwsgi"), "has_threads", True)
 
 
 def start_thread(work: Callable[[], None], name: str) -> bool:

@@ -2,16 +2,14 @@
 
 import json
 import re
-import sys
 import tomllib
 from importlib import metadata
 
-import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from tests.support.wheels import LOCK, ROOT, Environment, run
+from tests.support.wheels import LOCK, ROOT, run
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
@@ -41,31 +39,3 @@ def test_the_declared_rust_builds_every_locked_crate():
     assert not {name: version for name, version in needs.items() if Version(version) > Version(declared)}
     for name in ("README.md", "CONTRIBUTING.md", "scripts/setup"):
         assert set(re.findall(r"(?:Rust|cargo >=) (1\.\d+)", (ROOT / name).read_text())) == {declared}, name
-
-
-USERS_TESTS = """
-import os, shmcache
-
-def test_unrelated():
-    assert os.path.exists(__file__)
-
-def test_isolated(shmcache_cache):
-    shmcache.Cache().set("key", 1)
-    assert shmcache_cache.get("key") == 1
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("versions", ["pytest==7.2.1 pluggy==1.0.0", "pytest==6.2.5 pluggy==0.13.1"])
-def test_the_plugin_works_under_an_old_pytest(tmp_path, versions):
-    """Those of Debian 12 and Ubuntu 22.04."""
-    found = Environment(tmp_path, sys.executable)
-    found.pip("install", *versions.split())
-    (packages,) = tmp_path.glob("env/lib/python*/site-packages")
-    (packages / "rest.pth").write_text("\n".join(path for path in sys.path if path))
-    (tmp_path / "test_user.py").write_text(USERS_TESTS)
-    words = found.python, "-m", "pytest", "-p", "shmcache", "--assert=plain"
-    for options, passed in ((["-k", "unrelated"], 1), (["-o", "shmcache_isolate=true"], 2)):
-        output = run(*words, *options, cwd=tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-        assert versions.split()[0].replace("==", "-") in output
-        assert f"{passed} passed" in output

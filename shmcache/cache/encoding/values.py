@@ -117,7 +117,7 @@ def _refusal(value: object, error: Exception) -> DataError:
     text = f"cannot store a {type(value).__qualname__}: {error}"
     if isinstance(error, pickle.UnpicklingError):
         return pickles.Unreadable(f"{text}. Pickle cannot load it again")
-    if isinstance(error, pickle.PicklingError | AttributeError):
+    if isinstance(error, pickle.PicklingError):
         return pickles.Unreadable(f"{text}. Pickle finds classes and functions by name: define them at the top level of a module")
     return DataError(f"{text}. Store plain data instead, such as a dict of the fields that you need")
 

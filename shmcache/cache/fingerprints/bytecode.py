@@ -18,7 +18,6 @@ Path = tuple[str, ...]
 """A global variable and the attributes that are read from it: `config.RATE`."""
 
 _MUTATORS: Final = frozenset({"append", "appendleft", "add", "extend", "update", "setdefault", "pop"})
-_ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _GLOBAL_LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
 _VARIADIC: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@\s*([^\W\d]\w*(?:\.\w+)*)")
@@ -72,7 +71,7 @@ def _constant(value: object) -> str:
 def _modifies(following: list[dis.Instruction]) -> bool:
     """Whether these two instructions change the object that was loaded just before them."""
     match [instruction.opname for instruction in following]:
-        case ["LOAD_ATTR" | "LOAD_METHOD", _]:
+        case ["LOAD_ATTR", _]:
             return following[0].argval in _MUTATORS
         case ["STORE_ATTR", _] | ["COPY", "LOAD_ATTR"]:
             return True
@@ -102,7 +101,7 @@ def _stored(instructions: list[dis.Instruction]) -> Iterator[str]:
 
 def _tallied(instructions: list[dis.Instruction]) -> Iterator[str]:
     for before, load, after in zip(instructions, instructions[1:], instructions[2:], strict=False):
-        is_log = after.opname in _ATTRIBUTE_LOADS and after.argval == "append"
+        is_log = after.opname == "LOAD_ATTR" and after.argval == "append"
         if load.opname == "LOAD_ATTR" and (before.opname == "COPY" or is_log):
             yield load.argval
 
@@ -167,7 +166,7 @@ def facts_of(code: CodeType) -> Facts:
     for at, instruction in enumerate(instructions):
         operation, name = instruction.opname, instruction.argval
         if operation in _GLOBAL_LOADS:
-            loads = takewhile(lambda one: one.opname in _ATTRIBUTE_LOADS, instructions[at + 1 : at + 8])
+            loads = takewhile(lambda one: one.opname == "LOAD_ATTR", instructions[at + 1 : at + 8])
             paths.add(path := (name, *(load.argval for load in loads)))
             if attribute := _assigned_attribute(instructions[at + len(path) : at + len(path) + 2]):
                 assigned.add((*path, attribute))

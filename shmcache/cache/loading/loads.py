@@ -14,9 +14,10 @@ from ..._engine import is_interrupt
 from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
 from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
 from ...protocol import forks
+from ...protocol.forks import is_before_fork
 from ...protocol.wire.frames import stamp_before
 from ..arguments import Key, Rules, expiry, listed
-from ..background import Command, Renewal, threads_stall
+from ..background import Command, Renewal
 from ..call_keys import is_plain_data
 from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
@@ -93,7 +94,7 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
 
 
 def _for_background(load: Callable[[], Any], rules: Rules) -> Callable[[], Any] | None:
-    if threads_stall():
+    if is_before_fork():
         return None
     if rules.for_background:
         return rules.for_background()
@@ -179,7 +180,7 @@ async def compute_many(
         return _in_order(await store.driver.result(load_many(missing.copy())), missing, pattern)
 
     entries = dict(zip(by_name, await store.look(keys, list(map(store.fetcher(), keys))), strict=True))
-    if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or threads_stall() or refreshes_inline(rules.background, load_many)):
+    if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or is_before_fork() or refreshes_inline(rules.background, load_many)):
         rules = replace(rules, background=False)
         values = await _Call(store, loader, rules, load_many).refreshed({name: one for name, one in entries.items() if one.is_usable(rules.stale_ms)})
     else:

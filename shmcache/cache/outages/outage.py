@@ -119,7 +119,7 @@ async def _find_down(target: SetClient, keys: Sequence[bytes | None], reason: st
 class Outage:
     """After a call has timed out, calls to that shard fail at once, until a probe gets an answer.
 
-    A thread per set probes often. It may get no time, as between the requests of uWSGI, so callers probe too.
+    A thread per set probes often. A process may be unable to start one, so callers probe too.
     """
 
     def __init__(self, client: Client) -> None:
