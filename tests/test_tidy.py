@@ -29,7 +29,7 @@ LAYERS = (
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
     {"cache"},
-    {"aio", "Cache", "cached", "django", "django_extras", "django_writes", "dogpile", "cachelib", "flask", "ratelimit", "redis", "library", "testing"},
+    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "ratelimit", "redis", "library", "testing"},
     {"pytest_plugin"},
     {"cli", "__main__"},
 )

@@ -14,22 +14,22 @@ from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from ._engine import VALUE_PICKLE, Detour, Dispatcher
-from .cache.background import Command, run
-from .cache.drivers import ThreadDriver
-from .cache.encoding.values import envelope_of
-from .cache.near import note_sent
-from .cache.outages.outage import UNREACHED
-from .cache.state import State, uncounted
-from .cache.store import Store
-from .client.requests.options import NO_OPTIONS
-from .client.routing.exchange import Steps
-from .client.routing.routes import LocalRoute
-from .client.transport.lines import Rest
-from .client.transport.turns import end_turn
-from .errors import ShmcacheError
-from .limits import LOOP_WRITE_BYTES_MAX, LOOP_WRITE_ITEMS_MAX, LOOP_WRITE_PAUSE_S, LOOP_WRITE_TURN_S
-from .protocol.shm.persistence import PersistenceRegion, Word
+from .._engine import VALUE_PICKLE, Detour, Dispatcher
+from ..cache.background import Command, run
+from ..cache.drivers import ThreadDriver
+from ..cache.encoding.values import envelope_of
+from ..cache.near import note_sent
+from ..cache.outages.outage import UNREACHED
+from ..cache.state import State, uncounted
+from ..cache.store import Store
+from ..client.requests.options import NO_OPTIONS
+from ..client.routing.exchange import Steps
+from ..client.routing.routes import LocalRoute
+from ..client.transport.lines import Rest
+from ..client.transport.turns import end_turn
+from ..errors import ShmcacheError
+from ..limits import LOOP_WRITE_BYTES_MAX, LOOP_WRITE_ITEMS_MAX, LOOP_WRITE_PAUSE_S, LOOP_WRITE_TURN_S
+from ..protocol.shm.persistence import PersistenceRegion, Word
 
 Write = Callable[[Store], Coroutine[Any, Any, Any]]
 _SCALARS: Final = frozenset(

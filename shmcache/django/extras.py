@@ -11,15 +11,15 @@ from django.conf import settings
 from django.core.cache.backends.base import BaseCache, get_key_func
 from django.core.exceptions import ImproperlyConfigured
 
-from .cache.backend import BackendCache
-from .cache.outages.guarded import GuardedClient
-from .cache.outages.marks import escaped
-from .cache.outages.outage import UNREACHED, is_outage
-from .client.blocking import Client, Pipeline
-from .client.lock import Lock
-from .client.unsupported import _Missing
-from .errors import OutcomeUnknown, ShmcacheError, join_redis_py
-from .protocol.commands import REDIS_VERSION
+from ..cache.backend import BackendCache
+from ..cache.outages.guarded import GuardedClient
+from ..cache.outages.marks import escaped
+from ..cache.outages.outage import UNREACHED, is_outage
+from ..client.blocking import Client, Pipeline
+from ..client.lock import Lock
+from ..client.unsupported import _Missing
+from ..errors import OutcomeUnknown, ShmcacheError, join_redis_py
+from ..protocol.commands import REDIS_VERSION
 
 _CLASS_OPTIONS: Final = "CLIENT_CLASS CONNECTION_FACTORY REDIS_CLIENT_CLASS SERIALIZER COMPRESSOR".split()
 """The stock classes choose only a transport or an encoding. A project's own class may do anything."""

@@ -16,16 +16,16 @@ from django.core.exceptions import ImproperlyConfigured
 # After Django, so that the error names Django if neither is installed.
 from asgiref.sync import sync_to_async
 
-from .cache.backend import BackendCache, namespace, seal_keys
-from .cache.state import MISSING, UNSURE
-from .cache.store import Store
-from .client.routing.isolation import address_of, in_memory
-from .client.routing.url import Url
-from .client.transport.turns import end_turn, is_turn_over
-from .django_extras import RedisExtras, cache_arguments, tolerant
-from .django_writes import LoopWriter, ThreadWrites, is_small_data
-from .errors import CacheTimeout, ConfigError, LoadFailed
-from .limits import CACHE_TTL_S_MAX
+from ..cache.backend import BackendCache, namespace, seal_keys
+from ..cache.state import MISSING, UNSURE
+from ..cache.store import Store
+from ..client.routing.isolation import address_of, in_memory
+from ..client.routing.url import Url
+from ..client.transport.turns import end_turn, is_turn_over
+from ..errors import CacheTimeout, ConfigError, LoadFailed
+from ..limits import CACHE_TTL_S_MAX
+from .extras import RedisExtras, cache_arguments, tolerant
+from .writes import LoopWriter, ThreadWrites, is_small_data
 
 __all__ = ["Cache"]
 
