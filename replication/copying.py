@@ -12,8 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import zstandard
-
 from shmcache._engine import Busy, EngineError, LogTailer, Overtaken, ShardStream, StreamFrame, slice_checksum
 from shmcache.errors import ResponseError, ShmcacheError
 from shmcache.limits import (
@@ -28,6 +26,7 @@ from shmcache.limits import (
     SLICES_IN_FLIGHT,
 )
 from shmcache.protocol.wire.slot_owners import bitmap_of
+from shmcache.protocol.zstd_frames import zstd
 
 from .context import Context
 from .effects import Answer, Caller, Future
@@ -199,7 +198,7 @@ class Copy:
         if self.done:
             self._close_stream()
         if self._pool.compress and 0 < len(records := found["records"]) <= SLICE_COMPRESSED_BYTES_MAX:
-            packed = zstandard.ZstdCompressor(level=1).compress(records)
+            packed = zstd.compress(records, level=1)
             if len(packed) < len(records):
                 found |= {"records": packed, "uncompressed": len(records)}
         self._kept[self._next] = found

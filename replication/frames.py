@@ -5,10 +5,9 @@ The bytes of frames and acknowledgements are the engine's (`engine/shm/src/log/s
 
 from typing import Final, NamedTuple
 
-import zstandard
-
 from shmcache._engine import EngineError, pack_frame, unpack_frame
 from shmcache.errors import ProtocolError
+from shmcache.protocol.zstd_frames import decompress, zstd
 
 RECORD_BYTES_MAX: Final = 1 << 30
 """A decompressed frame is refused above this."""
@@ -41,13 +40,13 @@ class Encoder:
     """Packs frames; compresses them if asked to. Not thread-safe."""
 
     def __init__(self, compress: bool) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=1) if compress else None
+        self._compressor = zstd.ZstdCompressor(level=1) if compress else None
 
     def encode(self, fields: Frame | Fields, *, is_marked: bool = False) -> bytes:
         """The message."""
         if self._compressor is None or not fields[9]:
             return pack_frame(*fields[:10], None, is_marked)
-        return pack_frame(*fields[:9], self._compressor.compress(fields[9]), len(fields[9]), is_marked)
+        return pack_frame(*fields[:9], self._compressor.compress(fields[9], zstd.ZstdCompressor.FLUSH_FRAME), len(fields[9]), is_marked)
 
 
 def decode(message: bytes) -> Frame:
@@ -66,9 +65,6 @@ def decompressed(records: bytes | memoryview, size: int) -> bytes:
     if size > RECORD_BYTES_MAX:
         raise ProtocolError(f"a replication frame of {size} bytes is over the limit")
     try:
-        found: bytes = zstandard.ZstdDecompressor().decompress(records, max_output_size=size)
-    except zstandard.ZstdError as error:
+        return decompress(records, size)
+    except zstd.ZstdError as error:
         raise ProtocolError(f"the records cannot be decompressed: {error}") from None
-    if len(found) != size:
-        raise ProtocolError(f"a replication frame has {len(found)} bytes of records, but its header declares {size}")
-    return found

@@ -13,23 +13,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-import zstandard
-
 from shmcache.errors import ConfigError
 from shmcache.limits import MOVED_READ_BYTES
+from shmcache.protocol.zstd_frames import zstd
 
-UNREADABLE: Final = (EOFError, lzma.LZMAError, gzip.BadGzipFile, zlib.error, zstandard.ZstdError)
+UNREADABLE: Final = (EOFError, lzma.LZMAError, gzip.BadGzipFile, zlib.error, zstd.ZstdError)
 """What reading raises if a file is cut off or damaged."""
 _HEAD_BYTES: Final = 8
-_WINDOW_BYTES_MAX: Final = 1 << 27
-
-
-def _unpacked_zstd(file: Any) -> Any:
-    return zstandard.ZstdDecompressor(max_window_size=_WINDOW_BYTES_MAX).stream_reader(file, read_across_frames=True)
-
-
 _PACKED: Final[dict[bytes, Callable[[Any], Any]]] = {
-    b"\x28\xb5\x2f\xfd": _unpacked_zstd,
+    # libzstd refuses a window of over 128 MB.
+    b"\x28\xb5\x2f\xfd": zstd.ZstdFile,
     b"\x1f\x8b": lambda file: gzip.GzipFile(fileobj=file),
     b"\xfd7zXZ\x00": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,

@@ -8,21 +8,14 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-import zstandard
-
 from shmcache.errors import ConfigError
+from shmcache.protocol.zstd_frames import zstd
 
 Compressor = Callable[[BinaryIO], AbstractContextManager[Any]]
 """Wraps a file, and leaves it open."""
 
-
-def _zstd(file: BinaryIO) -> AbstractContextManager[Any]:
-    return zstandard.ZstdCompressor(level=3).stream_writer(file, closefd=False)
-
-
 _COMPRESSORS: Final[dict[str, Compressor]] = {
-    ".zst": _zstd,
-    ".zstd": _zstd,
+    **dict.fromkeys((".zst", ".zstd"), lambda file: zstd.ZstdFile(file, "wb", level=3)),
     # Without the empty name, gzip would record that of the unfinished file.
     ".gz": lambda file: gzip.GzipFile("", "wb", 6, file),
     ".xz": lambda file: lzma.open(file, "wb", preset=1),  # noqa: SIM115

@@ -18,11 +18,10 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, Protocol
 
-import zstandard
-
 from .._engine import BLOCK_HEAD_BYTES, BLOCK_MAGIC, EngineError, crc32, pack_block_head, parse_block_head
 from ..errors import DamagedFile, WrongKey
 from ..limits import BLOCK_BYTES_MAX, BLOCK_COMPRESSED_BYTES_MAX, FILE_META_BYTES_MAX
+from ..protocol.zstd_frames import decompress, zstd
 
 FORMAT_VERSION: Final = 2
 """Of what is written. Version 1, which is read as well, has no strings that changed in part."""
@@ -31,6 +30,7 @@ _HEADER: Final = struct.Struct("<8sHHII")
 _SEARCH_BYTES: Final = 1 << 20
 FILE_ID_BYTES: Final = 16
 _READ_BYTES: Final = 4 << 20
+_COMPRESSED_STEP_BYTES: Final = 256 << 10
 
 
 class FileKind(IntEnum):
@@ -153,16 +153,18 @@ class BlockWriter:
 
 def _compressed(raw: bytes, level: int) -> bytes | None:
     """None if that saves nothing, or would take more than BLOCK_COMPRESSED_BYTES_MAX."""
-    compressor = zstandard.ZstdCompressor(level=level)
     if len(raw) <= BLOCK_COMPRESSED_BYTES_MAX:
-        packed = compressor.compress(raw)
+        packed = zstd.compress(raw, level)
         return packed if len(packed) < len(raw) else None
-    parts, size = [], 0
-    for part in compressor.read_to_iter(raw, size=len(raw)):
-        parts.append(part)
-        if (size := size + len(part)) > BLOCK_COMPRESSED_BYTES_MAX:
+    compressor, output = zstd.ZstdCompressor(level), io.BytesIO()
+    # Readers need the size in the frame's header.
+    compressor.set_pledged_input_size(len(raw))
+    for at in range(0, len(raw), _COMPRESSED_STEP_BYTES):
+        output.write(compressor.compress(memoryview(raw)[at : at + _COMPRESSED_STEP_BYTES]))
+        if output.tell() > BLOCK_COMPRESSED_BYTES_MAX:
             return None
-    return b"".join(parts)
+    output.write(compressor.flush())
+    return output.getvalue() if output.tell() <= BLOCK_COMPRESSED_BYTES_MAX else None
 
 
 def _checksum(file_id: bytes, head: bytes, stored: bytes) -> int:
@@ -202,7 +204,6 @@ class BlockReader:
             raise DamagedFile(name, _HEADER.size, "the header has unexpected content") from None
         self.at = _HEADER.size + length
         self._number = 0
-        self._decompressor: zstandard.ZstdDecompressor | None = None
 
     def fileno(self) -> int:
         return self._source.fileno()
@@ -266,12 +267,9 @@ class BlockReader:
         if codec & Codec.ZSTD:
             if block.head.raw_bytes > BLOCK_BYTES_MAX:
                 raise DamagedFile(self.name, block.offset, f"invalid block size of {block.head.raw_bytes} bytes")
-            self._decompressor = self._decompressor or zstandard.ZstdDecompressor()
             try:
-                if zstandard.frame_content_size(data) != block.head.raw_bytes:
-                    raise DamagedFile(self.name, block.offset, "a compressed block does not have its declared size")
-                data = self._decompressor.decompress(data, allow_extra_data=False)
-            except zstandard.ZstdError as error:
+                data = decompress(data, block.head.raw_bytes)
+            except zstd.ZstdError as error:
                 raise DamagedFile(self.name, block.offset, f"cannot be decompressed: {error}") from None
         if len(data) != block.head.raw_bytes:
             raise DamagedFile(self.name, block.offset, f"{len(data)} bytes of records, not {block.head.raw_bytes}")

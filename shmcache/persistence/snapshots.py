@@ -19,13 +19,10 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-import zstandard
-
 from .._engine import crc32
 from ..errors import ConfigError, DamagedFile
 from ..limits import (
     MANIFEST_BYTES_MAX,
-    SNAPSHOT_BLOCK_BYTES,
     SNAPSHOT_COMPRESSORS_BYTES_MAX,
     SNAPSHOT_FLUSH_BYTES,
 )
@@ -34,6 +31,8 @@ from .files import OS_FILES, File, Files, replace_durably, write_synced
 
 FOLDER: Final = "snapshots"
 MANIFEST: Final = "manifest.json"
+_COMPRESSOR_MB: Final = {3: 2, 6: 3, 8: 6, 9: 11, 12: 21, 22: 34}
+"""Up to each zstd level: the memory for a block of 2 MB, by ZSTD_estimateCCtxSize_usingCParams."""
 _UNFINISHED: Final = ".unfinished"
 
 
@@ -231,8 +230,8 @@ class SnapshotWriter:
     @property
     def threads_max(self) -> int:
         """High compression levels take tens of megabytes in each thread."""
-        parameters = zstandard.ZstdCompressionParameters.from_level(self._level, source_size=2 * SNAPSHOT_BLOCK_BYTES)
-        return max(1, SNAPSHOT_COMPRESSORS_BYTES_MAX // int(parameters.estimated_compression_context_size()))
+        megabytes = next(size for level, size in _COMPRESSOR_MB.items() if self._level <= level)
+        return max(1, SNAPSHOT_COMPRESSORS_BYTES_MAX // (megabytes << 20))
 
     def shard(self, shard: int) -> ShardWriter:
         """Begin the file of a shard."""

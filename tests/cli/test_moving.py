@@ -9,11 +9,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from compression import zstd
 from pathlib import Path
 
 import msgpack
 import pytest
-import zstandard
 
 import shmcache as package
 from shmcache.limits import IMPORT_BATCH_COMMANDS
@@ -178,7 +178,7 @@ WRONG = {
     "msgpack": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\xc1", "line 2", "neither JSON lines nor msgpack"),
     "msgpack cut": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\x83\xa3key", "line 2", "truncated"),
     "msgpack number": (msgpack.packb({"key": b"good", "value": b"1"}) + b"\x05", "line 2", "not a map"),
-    "zstd cut": (zstandard.ZstdCompressor().compress(HEADER + GOOD + b" " * 999)[:-5], "line", "is empty"),
+    "zstd cut": (zstd.compress(HEADER + GOOD + b" " * 999)[:-5], "line 1", "cannot be decompressed"),
     "empty": (b"", "line 1", "is empty"),
 }
 
@@ -190,7 +190,7 @@ def test_wrong_streams(target: RunningInstance):
         for name, (data, *words) in WRONG.items():
             client.flushall()
             refused(shmcache("snapshot", "import", "-", target.name, stdin=data), *words)
-            assert client.get("good") == b"1" or "is empty" in words, name
+            assert client.get("good") == b"1" or "line 1" in words, name
     for data in (b"\x28\xb5\x2f\xfdxxxxxxxxxx", bytes(100), b"hello\n"):
         refused(shmcache("snapshot", "import", "-", target.name, stdin=data), "line 1")
     for data in (*map(GOOD.decode().encode, ("utf-16", "utf-16-le", "utf-16-be")), "\r".join(LINES).encode()):

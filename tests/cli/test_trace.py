@@ -4,11 +4,11 @@ import bz2
 import gzip
 import io
 import lzma
+from compression import zstd
 from pathlib import Path
 
 import numpy as np
 import pytest
-import zstandard
 
 from shmcache.cli.bench.traces import trace
 from shmcache.errors import ConfigError
@@ -16,7 +16,7 @@ from shmcache.errors import ConfigError
 
 @pytest.mark.parametrize(
     ("suffix", "compress"),
-    [("", bytes), (".gz", gzip.compress), (".xz", lzma.compress), (".bz2", bz2.compress), (".zst", zstandard.compress)],
+    [("", bytes), (".gz", gzip.compress), (".xz", lzma.compress), (".bz2", bz2.compress), (".zst", zstd.compress)],
 )
 def test_text_and_npy_in_each_compression(tmp_path: Path, suffix: str, compress):
     """Text and .npy, plain and compressed, are the same trace."""

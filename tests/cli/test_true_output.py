@@ -6,12 +6,12 @@ import io
 import json
 import lzma
 import re
+from compression import zstd
 from pathlib import Path
 
 import msgpack
 import pytest
 import zmq
-import zstandard
 
 import shmcache
 from shmcache.cli import status
@@ -72,9 +72,9 @@ def test_get_notes_a_stale_value(run, instance):
         ("a.GZ", gzip.open),
         ("a.xz", lzma.open),
         ("a.json.bz2", bz2.open),
-        ("a.zstd", zstandard.open),
+        ("a.zstd", zstd.open),
         ("a.msgpack", open),
-        ("a.msgpack.zst", zstandard.open),
+        ("a.msgpack.zst", zstd.open),
     ],
 )
 def test_an_export_is_what_its_name_says(run, client, tmp_path, name, opener):

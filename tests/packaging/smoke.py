@@ -86,7 +86,7 @@ def use_replica(instance):
 
 
 def use_disk(instance, folder):
-    """cryptography, zstandard, obstore; the import reads the first instance with redis-py."""
+    """cryptography, compression.zstd, obstore; the import reads the first instance with redis-py."""
     (folder / "key").touch(0o600)
     (folder / "key").write_text(secrets.token_hex(32))
     options = {"data_key_file": folder / "key", "snapshot_compression": 3}

@@ -6,11 +6,11 @@ import random
 import shutil
 import tracemalloc
 from collections.abc import Callable
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
 import pytest
-import zstandard
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -168,7 +168,7 @@ def test_right_checksums_over_nonsense(tmp_path: Path, meta: bytes | None, head:
     """Also who can make checksums gets a DamagedFile, or records that the engine then looks at."""
     path = tmp_path / "0000000001.aof"
     if packed:
-        stored = zstandard.ZstdCompressor().compress(stored)
+        stored = zstd.compress(stored)
     path.write_bytes(forged(meta, head, stored, FileKind.LOG))
     try:
         scan(path)
@@ -195,7 +195,7 @@ def test_records_that_are_none(tmp_path: Path, shards: int) -> None:
 @pytest.mark.parametrize("claimed", [1000, 1 << 31, BLOCK_BYTES_MAX + 1])
 def test_bombs(tmp_path: Path, claimed: int) -> None:
     """Few bytes that say that they become many: no memory is taken before that is known to be so."""
-    bomb = zstandard.ZstdCompressor(write_content_size=claimed != 1000).compress(bytes(100 << 20))
+    bomb = zstd.compress(bytes(100 << 20), options={zstd.CompressionParameter.content_size_flag: claimed != 1000})
     head = Head(BlockKind.LOG, Codec.ZSTD, 0, claimed, 1, 0, 0, 64)
     path = tmp_path / "0000000001.aof"
     path.write_bytes(forged(None, head, bomb, FileKind.LOG))

@@ -14,8 +14,8 @@ from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
 from ...protocol.connections.curve import is_loopback
 from ...protocol.connections.password_files import password_in
 from ...protocol.connections.secret_files import read_secret
-from ...protocol.files import decode_text
 from ...protocol.connections.socket_files import private_socket
+from ...protocol.files import decode_text
 from ..common.paths import remove_socket
 from ..common.settings import GatewaySettings
 from .early_stop import uninterrupted
