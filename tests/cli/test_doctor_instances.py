@@ -94,7 +94,7 @@ def test_levels(check, level):
 
 def test_the_engine_is_found_after_pip_replaced_it():
     line = "7f00-7f10 r--p 00000000 fe:00 {}    /opt/shmcache/lib/python3.13/site-packages/{}\n".format
-    other = line(5, "uvloop/loop.cpython-313-x86_64-linux-gnu.so")
+    other = line(5, "msgpack/_cmsgpack.cpython-313-x86_64-linux-gnu.so")
     assert instance_facts.loaded_engine(other + line(7, "shmcache/_engine.abi3.so")) == ("7", False)
     assert instance_facts.loaded_engine(other + line(7, "~hmcache/_engine.abi3.so (deleted)")) == ("7", True)
 

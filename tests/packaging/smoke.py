@@ -67,7 +67,7 @@ def use_cache(instance):
 
 
 def use_ports(instance):
-    """redis-py, uvloop, prometheus-client."""
+    """redis-py, prometheus-client."""
     with redis.Redis("127.0.0.1", instance.resp_port, socket_timeout=60) as client:
         assert client.eval("return redis.call('GET', KEYS[1])", 1, "greeting") == b"hello"
     with urllib.request.urlopen(re.search(r"http://\S+/metrics", instance.ready_line)[0]) as reply:

@@ -75,7 +75,7 @@ def test_the_image_is_small_and_whole(sh: Shell):
     assert image - base < 200e6
     inside = "podman run --rm --entrypoint"
     sh(f"{inside} sh shmcache -c '! command -v cc'")
-    sh(f"{inside} python shmcache -c 'import cryptography.fernet, numpy, obstore, redis, uvloop, compression.zstd'")
+    sh(f"{inside} python shmcache -c 'import cryptography.fernet, numpy, obstore, redis, compression.zstd'")
     assert "Location: /opt/shmcache/" in sh(f"{inside} pip shmcache show shmcache")
 
 

@@ -262,7 +262,7 @@ def test_connections_that_are_ready_together_get_their_own_replies(connect, secc
     with running_instance(
         prefix=[sys.executable, "-Sc", code] if FILTERS[seccomp] else [], resp="127.0.0.1:0"
     ) as server:
-        # uvloop has its own ring from the start. The port opens one at its first batch.
+        # The port opens its ring at its first batch.
         gateway = server.child_pid("gateway")
         before = count_rings(gateway)
         check_ready_connections(server, connect)

@@ -5,9 +5,7 @@ import signal
 import socket
 from typing import Any
 
-import uvloop
-
-from ..._engine import Port, limit_replies
+from ..._engine import limit_replies
 from ...errors import ShmcacheError
 from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX
 from ..common import exit_codes
@@ -106,10 +104,7 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
 def main(settings: GatewaySettings, stop: StopFlag, log: Any) -> int:
     """Serve until SIGTERM, which the event loop takes over; returns the exit code."""
     limit_replies(settings.reply_bytes)
-    # libuv always tries io_uring.
-    new_loop = uvloop.new_event_loop if Port.may_try_io_uring() else asyncio.new_event_loop
     try:
-        with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(_serve(settings, log, stop))
+        return asyncio.run(_serve(settings, log, stop))
     except ShmcacheError as error:
         return start_failed(settings, f"resp: {error}")
