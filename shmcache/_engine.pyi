@@ -292,9 +292,6 @@ class Port:
 
         `permits`: name and descriptor of an empty region.
         """
-    @staticmethod
-    def may_try_io_uring() -> bool:
-        """False if a seccomp filter would kill the process for it. Under a filter, the first call forks."""
     def fileno(self) -> int:
         """Readable while there are events."""
     def take_events(self) -> list[tuple[Any, ...]]:

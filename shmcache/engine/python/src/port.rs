@@ -200,12 +200,9 @@ impl PyPort {
         let shared = Arc::new(Shared::new(gateway, doorbells.len(), issuer.map(Permits::new)).map_err(failed)?);
         let start = |(number, (name, fd))| Thread::start(shared.clone(), number, name, copy_of(fd)?, hub.clone()).map_err(failed);
         let threads = doorbells.into_iter().enumerate().map(start).collect::<PyResult<_>>()?;
+        // The probe may fork, which would otherwise delay the first requests.
+        std::sync::LazyLock::force(&net::port::uring::IS_HARMLESS);
         Ok(PyPort { shared, threads })
-    }
-
-    #[staticmethod]
-    fn may_try_io_uring() -> bool {
-        *net::port::uring::IS_HARMLESS
     }
 
     fn fileno(&self) -> i32 {

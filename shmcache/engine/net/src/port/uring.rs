@@ -22,7 +22,7 @@ pub struct Ring {
 }
 
 /// A seccomp filter may kill the caller of io_uring, so a child process tries it first. A filter may also allow a ring but not
-/// its use, at which libuv aborts.
+/// its use.
 pub static IS_HARMLESS: LazyLock<bool> = LazyLock::new(|| {
     // SAFETY: the child only makes system calls: a ring neither allocates nor locks. `waitpid` fills in the one integer.
     unsafe {
