@@ -2,11 +2,12 @@
 
 import json
 import time
-from typing import Any
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any
 
 import typer
 
-from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
+from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
 from shmcache.protocol.releases import OLDEST_PEER, TOO_OLD, full_restart
@@ -18,15 +19,21 @@ from .common.instance import InstanceOrAll, named_by_variable
 from .common.options import Json
 from .common.progress import progress_line
 
+if TYPE_CHECKING:
+    from shmcache.observation.figures import Figures
+
 
 def register(app: typer.Typer) -> None:
     app.command("status")(status)
 
 
 def describe(name: str, now_s: float) -> dict[str, Any]:
-    """What the directory and /dev/shm say about one instance. Raises InstanceNotFound."""
+    """The JSON of one instance. Raises InstanceNotFound."""
+    return examine(name, now_s, 1.0)[0]
 
-    from shmcache.observation.cluster_status import read_status
+
+def examine(name: str, now_s: float, timeout_s: float) -> tuple[dict[str, Any], Figures | None]:
+    """The same, and the figures from which it was made. An instance that is starting or too old may have none."""
     from shmcache.protocol.shm.directory import Directory
     from shmcache.protocol.shm.progress import read_progress
     from shmcache.server.supervisor import regions
@@ -45,12 +52,14 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
     try:
         snapshot = Directory.open(name).snapshot()
     except (InstanceNotFound, LayoutMismatch):
-        return found
+        return found, None
     # By their locks: their numbers may be those of another pid namespace.
     held = {item.name for item in objects if item.in_use}
-    relay = _relay(name) if found["running"] else {}
+    state = snapshot.state if found["running"] else "not running"
+    figures = _figures(name, state, timeout_s) if snapshot.release >= OLDEST_PEER or not found["running"] else None
+    relay, headers = (figures.relay or {}, figures.headers) if figures else ({}, {})
     found |= {
-        "state": snapshot.state if found["running"] else "not running",
+        "state": state,
         "pid": snapshot.supervisor_pid,
         "uptime_s": round(now_s - snapshot.supervisor_started_ms / 1000, 1),
         "epoch": snapshot.epoch,
@@ -58,33 +67,45 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         "router_endpoints": list(snapshot.router_endpoints),
         "hub_endpoints": list(snapshot.hub_endpoints),
         "hub_pid": snapshot.hub_pid,
-        "replication": _replication(name, relay) if found["running"] else None,
+        "replication": _replication(name, relay) if found["running"] and figures and figures.is_replica else None,
         "progress": ([progress.to_json()] if (progress := read_progress(name)) else []) + relay.get("progress", []),
         "shards": [
             {
                 "shard": record.shard,
                 "owner_pid": record.owner_pid,
                 "owner_alive": record.data_name in held,
-                "stalled_s": _stalled_s(record.data_name, now_s) if record.state == "serving" and record.data_name in held else 0,
+                "stalled_s": _stalled_s(headers.get(record.shard), now_s) if record.state == "serving" and record.data_name in held else 0,
                 "generation": record.generation,
                 "endpoints": list(record.endpoints),
             }
             for record in snapshot.shards
         ],
     }
+    found |= _use(name) if found["running"] else {}
+    if figures is None:
+        return found, None
     found |= {field: relay[field] for field in ("splits", "conflicts", "role_error", "unreached_peers", "catching_up") if relay.get(field)}
-    if found["running"] and (cluster := read_status(name)):
-        found["cluster"] = cluster
-    if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
+    if found["running"] and figures.cluster:
+        found["cluster"] = figures.cluster
+    if state == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
         found |= _import(first["endpoints"])
-    return found | _disk(name) | _hidden(name) | (_use(name) if found["running"] else {}) | (_backups(name) if found["state"] == "serving" else {})
+    return found | _disk(figures) | _hidden(name) | (_backups(figures) if state == "serving" else {}), figures
 
 
-def _stalled_s(region: str, now_s: float) -> int:
+def _figures(name: str, state: str, timeout_s: float) -> Figures:
+    """The workers are not asked: their regions have all that is shown."""
+    from shmcache.server.common.gather import Gatherer, read_regions
+
+    if state != "not running":
+        # An instance that starts may have no socket yet.
+        with suppress(Unavailable):
+            return Gatherer.once(name, ["relay", "keeper"] if state == "serving" else ["relay"], timeout_s)
+    return read_regions(name)
+
+
+def _stalled_s(header: dict[str, Any] | None, now_s: float) -> int:
     """For how long a worker has given no sign of life; 0 if it runs."""
-    from shmcache.protocol.attach import header_of
-
-    seconds = now_s - header["heartbeat_ms"] / 1000 if (header := header_of(region)) else 0
+    seconds = now_s - header["heartbeat_ms"] / 1000 if header else 0
     return int(seconds) if seconds > HISTORY_STALL_S else 0
 
 
@@ -134,33 +155,19 @@ def _hidden(name: str) -> dict[str, Any]:
     return {"hidden_patterns": [one.decode("utf-8", "backslashreplace") for one in patterns]} if patterns else {}
 
 
-def _disk(name: str) -> dict[str, Any]:
+def _disk(figures: Figures) -> dict[str, Any]:
     """How the append-only file does; nothing if there is none."""
-    from shmcache.protocol.shm.persistence import PersistenceRegion, State, Word
-
-    try:
-        region = PersistenceRegion.open(name)
-    except (InstanceNotFound, LayoutMismatch):
-        return {}
-    state, trouble = region.state, region.trouble
-    if trouble:
-        trouble += "; writes are refused" if region.word(Word.REFUSES) else "; writes are in memory only"
-    region.close()
-    return {} if state is State.OFF else {"aof": {"state": state.name.lower(), "trouble": trouble}}
+    if trouble := figures.aof_trouble:
+        trouble += "; writes are refused" if figures.aof_refuses else "; writes are in memory only"
+    return {} if figures.aof in (None, "off") else {"aof": {"state": figures.aof, "trouble": trouble}}
 
 
-def _backups(name: str) -> dict[str, Any]:
+def _backups(figures: Figures) -> dict[str, Any]:
     """Nothing if the instance has no keeper."""
     from shmcache.observation.backups import backup_troubles
 
-    from .common.folder import keeper_call
-
-    try:
-        keeper = keeper_call(name, "status", timeout=1.0)
-    except (InstanceNotFound, LayoutMismatch):
-        return {}
-    except (ShmcacheError, OSError):
-        return {"backup_troubles": ["the keeper, which writes the backups, does not answer"]}
+    if (keeper := figures.keeper) is None:
+        return {"backup_troubles": ["the keeper, which writes the backups, does not answer"]} if figures.aof else {}
     troubles = list(backup_troubles(keeper))
     if keeper.get("snapshot_overdue"):
         troubles.append(f"a snapshot is overdue: {shown(keeper['last_error']) or 'it is slow'}")
@@ -175,31 +182,20 @@ def aside_text(saved: dict[str, Any]) -> str:
     return shown(f"{saved['path']}{size}, replaced by {saved['reason']}")
 
 
-def _relay(name: str) -> dict[str, Any]:
-    """The relay's status, or only an `error`."""
-    from .replication import relay_call
-
-    try:
-        return dict(relay_call(name, "replicas", timeout=1.0))
-    except ShmcacheError as error:
-        return {"error": str(error)}
-
-
 def _replication(name: str, told: dict[str, Any]) -> dict[str, Any] | None:
-    """Of a replica: whom it follows, how that goes, and what is wrong; None of others."""
-    from shmcache.protocol.shm.replication import ReplicationRegion, Word
+    """Whom a replica follows, how that goes, and what is wrong. `told`: the relay's answer, if it gave one."""
+    from shmcache.protocol.shm.replication import ReplicationRegion
 
     try:
-        region = ReplicationRegion.open(name)
-        identity = region.identity() if region.word(Word.IS_REPLICA) else None
-        region.close()
+        with closing(ReplicationRegion.open(name)) as region:
+            identity = region.identity()
     except ShmcacheError:
         return None
     if identity is None:
         return None
     found = {"follows": identity.upstream, "state": "unknown", "error": "", "lacks_data": ""}
-    if "error" in told:
-        return found | told
+    if not told:
+        return found | {"error": "the relay does not answer"}
     for link in told["links"]:
         found |= {"state": link["state"], "error": link["last_error"]}
     return found | {"lacks_data": told["lacks_data"]}

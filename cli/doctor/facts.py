@@ -7,6 +7,7 @@ import platform
 import resource
 import struct
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,15 +15,17 @@ import psutil
 
 from shmcache._engine import EngineError, can_collapse
 from shmcache.errors import InstanceNotFound, ShmcacheError
+from shmcache.protocol.releases import TOO_OLD, full_restart
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.shm.regions import opened, owner_of, shm_fault
+from shmcache.server.common.gather import read_regions
 from shmcache.server.supervisor import regions
 from shmcache.server.supervisor.cgroups import allowance
 
-from ..status import describe
+from ..status import examine
 from . import checks
 from .checks import Check
-from .instance_facts import Running
+from .instance_facts import ASK_S, Running
 
 
 def read_text(path: str) -> str | None:
@@ -133,10 +136,17 @@ def all_checks(only: str | None = None, times_disk: bool = False) -> list[Check]
         try:
             # One may end while others are looked at.
             with contextlib.suppress(InstanceNotFound, FileNotFoundError, psutil.NoSuchProcess):
-                status = describe(name, time.time())
+                status, figures = examine(name, time.time(), ASK_S)
                 own += _checks_of(name, status, mine)
-                if status["state"] == "serving":
-                    running.append(Running(status, mine))
+                if status["state"] != "serving":
+                    continue
+                if figures is None:
+                    own.append(Check(f"release of {name}", "fail", f"it {TOO_OLD}", full_restart(name), checks.command_for(name, "stop")))
+                    continue
+                if len(figures.headers) < len(status["shards"]):
+                    # This raises the reason why a header is missing.
+                    figures = replace(figures, headers=read_regions(name, len(status["shards"])).headers)
+                running.append(Running(status, figures, mine))
         except (ShmcacheError, EngineError, OSError, psutil.Error) as error:
             own.append(Check(f"state of {name}", "fail", str(error), "stop the instance and start it again", checks.command_for(name, "stop")))
     for each in running:

@@ -12,25 +12,23 @@ from typing import Any, Final
 import psutil
 
 from shmcache._engine import release_blocker
-from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
-from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.releases import OLDEST_PEER, RELEASE, TOO_OLD, full_restart
+from shmcache.observation.figures import Figures
+from shmcache.protocol.releases import RELEASE, full_restart
 from shmcache.protocol.shm.names import region_name
 from shmcache.protocol.shm.regions import opened
 from shmcache.server.supervisor import cgroups
 from shmcache.server.supervisor.regions import ShmObject
 from shmcache.server.supervisor.stop import holds_directory
 
-from ..common.connection import call_process
 from ..status import import_text
 from . import instance_checks as checks
 from .checks import Check, command_for, quoted
 from .instance_checks import Demand, Process
 from .security_checks import read_findings, security_checks
 
-_ASK_S: Final = 3.0
+ASK_S: Final = 3.0
 _THROTTLE_WATCH_S: Final = 0.5
 _SYNCS: Final = 100
 _SYNC_BYTES: Final = 800
@@ -107,54 +105,43 @@ def _release_blocker(instance: str, shard: int) -> tuple[str, int, int] | None:
 class Running:
     """An instance that serves. `status`: as `shmcache status` has it."""
 
-    def __init__(self, status: dict[str, Any], objects: Sequence[ShmObject]) -> None:
+    def __init__(self, status: dict[str, Any], figures: Figures, objects: Sequence[ShmObject]) -> None:
         """Raises OSError, EngineError, ShmcacheError, psutil.Error."""
         self.name, self._pid, workers = status["instance"], status["pid"], len(status["shards"])
-        self._vitals = read_vitals(self.name, workers)
+        self._figures, self._keeper, self._relay = figures, figures.keeper, figures.relay
         self._blockers = [_release_blocker(self.name, shard) for shard in range(workers)]
         # In another pid namespace the same number is another process.
         self._processes = list(_processes(self._pid)) if holds_directory(self._pid, self.name) else []
         self._cgroup = _read(self._pid, "cgroup") if self._processes else ""
         logs = sum(item.size_bytes for item in objects if item.name.endswith(".log"))
-        uses_reserve = not all(shard["policy"].startswith("allkeys") for shard in self._vitals.shards)
-        self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers), uses_reserve)
+        uses_reserve = not all(shard["policy"].startswith("allkeys") for shard in figures.headers.values())
+        self.demand = Demand(figures.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers), uses_reserve)
         self.allocated_bytes = sum(item.allocated_bytes for item in objects)
         self.client_processes: int = status.get("client_processes", 0)
         self._import, self._release = status.get("import"), status["release"]
-        self._unanswered: list[Check] = []
-        kinds = {item.name.rpartition(".")[2] for item in objects}
-        self._keeper = self._ask("keeper", "status") if "persistence" in kinds else None
-        self._relay = self._ask("relay", "replicas") if "replication" in kinds else None
         self.replicates = bool(self._relay and (self._relay["links"] or self._relay["replicas"]))
 
-    def _ask(self, part: str, call: str) -> Any:
-        try:
-            return call_process(self.name, part, call, timeout=_ASK_S)
-        except ShmcacheError as error:
-            command = command_for(self.name, "history")
-            self._unanswered.append(Check(f"{part} of {self.name}", "warn", str(error), "check whether the process crashed", command))
-            return None
-
     def checks(self, all_running: Sequence["Running"], times_disk: bool) -> Iterator[Check]:
-        vitals = self._vitals
-        yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
+        figures = self._figures
+        yield checks.check_heartbeats(self.name, [figures.time - header["heartbeat_ms"] / 1000 for header in figures.headers.values()])
         yield checks.check_free_memory(self.name, self._blockers)
-        yield checks.check_cross_shard(self.name, len(vitals.shards), vitals.total("cross_commands"), vitals.total("commands"))
-        yield from self._unanswered
-        if self._release < OLDEST_PEER:
-            yield Check(f"release of {self.name}", "fail", f"it {TOO_OLD}", full_restart(self.name), command_for(self.name, "stop"))
+        yield checks.check_cross_shard(self.name, len(figures.headers), figures.total("cross_commands"), figures.total("commands"))
+        for part, exists, answer in (("keeper", figures.aof, self._keeper), ("relay", figures.words, self._relay)):
+            if exists and not answer:
+                finding, command = f"it did not answer within {ASK_S:g} s", command_for(self.name, "history")
+                yield Check(f"{part} of {self.name}", "warn", finding, "check whether the process crashed", command)
         if self._import:
             advice = "end the import with --cutover or --abort"
             yield Check(f"import into {self.name}", "warn", import_text(self._import), advice, "shmcache import --help")
-        yield from security_checks(self.name, read_findings(self.name, _ASK_S))
+        yield from security_checks(self.name, read_findings(self.name, ASK_S))
         if self._relay:
-            yield checks.check_replication(self.name, with_node_names(self._relay, vitals.cluster))
-        if vitals.cluster:
+            yield checks.check_replication(self.name, with_node_names(self._relay, figures.cluster))
+        if figures.cluster:
             # Most instances need neither this nor the HTTP library.
             from .cluster_facts import node_checks
 
             # The reading is old if other instances were slow to answer.
-            yield from node_checks(self.name, read_status(self.name) or vitals.cluster)
+            yield from node_checks(self.name, read_status(self.name) or figures.cluster)
         if self._keeper:
             yield checks.check_snapshot(self.name, self._keeper)
             yield from checks.check_backups(self.name, self._keeper)
@@ -189,7 +176,7 @@ class Running:
         yield checks.check_swap(self.name, self._swapped_bytes(), unit, allowed.memory_bytes)
         if self._release >= RELEASE:
             yield checks.check_releases(self.name, self._processes)
-        elif self._release >= OLDEST_PEER:
+        else:
             yield Check(f"release of {self.name}", "warn", "it runs the previous release", full_restart(self.name), command_for(self.name, "stop"))
 
     def _channel_sizes(self) -> list[int]:
@@ -215,7 +202,7 @@ class Running:
         if not os.path.samefile(f"/proc/{self._pid}/ns/mnt", "/proc/self/ns/mnt"):
             seen = f"/proc/{self._pid}/root{folder}"
         space = os.statvfs(seen)
-        yield checks.check_disk(self.name, keeper, space.f_bavail * space.f_frsize, self._vitals.total("used_bytes"))
+        yield checks.check_disk(self.name, keeper, space.f_bavail * space.f_frsize, self._figures.total("used_bytes"))
         yield checks.check_file_system(self.name, folder, _file_system(self._pid, seen))
         if times_disk:
             policy = keeper["aof"]["policy"] if keeper["aof"] else "off"

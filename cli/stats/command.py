@@ -12,7 +12,7 @@ from typer.core import TyperGroup
 
 from shmcache.option_values import format_size
 
-from ..common.connection import ControlChannel, hub_address, parse_target, shard_addresses
+from ..common.connection import ControlChannel, parse_target
 from ..common.instance import UrlOrName
 from ..common.options import Json, Timeout, finite
 from ..common.pipe import end_with_reader
@@ -72,31 +72,13 @@ def stats(
     this_node: ThisNode = False,
 ) -> None:
     """Show keys, memory, hits, evictions, rates and latencies, per shard, per replica set and in total."""
-    from shmcache.observation.cluster_status import read_status
-
-    from .sets import with_sets
+    from .reports import reports, with_sets
 
     end_with_reader()
     target = parse_target(url)
     sets = find_sets(target, timeout, this_node=this_node)
     with ControlChannel(timeout, target.url) as channel, sets or nullcontext():
-        addresses = shard_addresses(target, channel)
-        hub = hub_address(target, channel)
-
-        def read() -> list[dict[str, Any]]:
-            return [channel.call(a.endpoint, "stats", slot=a.slot) for a in addresses]
-
-        def read_hub() -> dict[str, Any] | None:
-            return None if hub is None else printable(channel.call(hub, "stats")["hub"])
-
-        def with_cluster(found: dict[str, Any]) -> dict[str, Any]:
-            fenced = [shard["fenced_writes"] for shard in found["shards"] if "fenced_writes" in shard]
-            if not fenced:
-                return found
-            status = read_status(target.instance) if target.instance else channel.call(str(target.endpoint), "overview")["cluster"]
-            return found | {"cluster": status and status | {"fenced_writes": sum(fenced)}}
-
-        readings: Iterator[dict[str, Any]] = map(with_cluster, _readings(read, read_hub, _SAMPLE_S if watch is None else watch))
+        readings = reports(target, channel, _SAMPLE_S if watch is None else watch, timeout)
         if sets:
             readings = with_sets(readings, sets)
         if watch is None:
@@ -110,30 +92,6 @@ def stats(
         else:
             for line in lines(readings):
                 print(line, flush=True)
-
-
-def printable(hub: dict[str, Any]) -> dict[str, Any]:
-    """The hub's figures as JSON takes them: names of channels as text."""
-    from ..common.reply import as_json
-
-    return hub | {"by_channel": [as_json(channel) for channel in hub["by_channel"]]}
-
-
-def _readings(read: Any, read_hub: Any, seconds: float) -> Any:
-    from .figures import fragmentation, hit_ratio, rate, total
-
-    before, then = read(), time.monotonic()
-    while True:
-        time.sleep(seconds)
-        after, now = read(), time.monotonic()
-        for old, new in zip(before, after, strict=True):
-            new["ops_per_s"] = rate(old, new, now - then)
-            new["fragmentation"] = fragmentation(new)
-            new["hit_ratio"] = hit_ratio(new)
-        whole = total(after) | {"ops_per_s": round(sum(shard["ops_per_s"] for shard in after), 1)}
-        functions = after[0].pop("functions", []) if after else []
-        yield {"shards": after, "total": whole, "hub": read_hub(), "functions": functions}
-        before, then = after, now
 
 
 def _print(found: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Arithmetic of the figures: totals over shards, rates between two readings. No I/O."""
+"""Arithmetic of the figures: ratios, and totals over shards. No I/O."""
 
 from typing import Any
 
@@ -36,6 +36,7 @@ def total(shards: list[dict[str, Any]]) -> dict[str, Any]:
     """One column for all shards. A percentile of several shards is the worst of them: percentiles cannot be added.
     A client maps every shard, so that the number of clients is the largest one."""
     summed: dict[str, Any] = {name: sum(shard.get(name, 0) for shard in shards) for name in SUMMED}
+    summed["ops_per_s"] = round(sum(shard["ops_per_s"] for shard in shards), 1)
     summed["memory_bytes"] = total_memory_bytes(shards)
     summed["clients"] = max((shard.get("clients", 0) for shard in shards), default=0)
     families: dict[str, dict[str, int]] = {}
@@ -48,14 +49,3 @@ def total(shards: list[dict[str, Any]]) -> dict[str, Any]:
     summed["fragmentation"] = fragmentation(summed)
     summed["hit_ratio"] = hit_ratio(summed)
     return summed
-
-
-def operations(figures: dict[str, Any]) -> int:
-    """Commands that owners ran and lookups that readers made without them."""
-    return int(figures.get("commands", 0) + figures.get("local_hits", 0) + figures.get("local_misses", 0))
-
-
-def rate(before: dict[str, Any], after: dict[str, Any], seconds: float) -> float:
-    """Operations per second between two readings. With new regions the counters begin anew: then what it has counted since."""
-    difference = operations(after) - operations(before)
-    return round((difference if difference >= 0 else operations(after)) / seconds, 1) if seconds > 0 else 0.0

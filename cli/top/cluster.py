@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from shmcache.protocol.shown import shown
-from shmcache.server.metrics.view import Reading, Row, hit_ratio, view
+from shmcache.server.metrics.view import Row, hit_ratio, view
 
-from ..common.sets import Primary, Sets
-from .remote import read_overview
+from ..common.readings import SetReadings, read_primary, with_set_readings
+from ..common.sets import Sets
 
 _SUMMED: Final = (
     "ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "keys", "used_bytes", "memory_bytes",
@@ -16,26 +16,16 @@ _SUMMED: Final = (
 
 def with_sets(views: Iterable[Row], sets: Sets) -> Iterator[Row]:
     """Add `sets`, `cluster_total` and the other primaries' warnings. Raises ShmcacheError."""
-    before = sets.read_each(_read)
-    for found in views:
-        after = sets.read_each(_read)
-        rows = [_row(name, before.get(name, reading), reading) for name, reading in after.items()]
+    for found, readings in with_set_readings(views, sets, read_primary):
+        rows = [_row(one) for one in readings]
         others = (row for row in rows if row["primary"] != shown(sets.given.name))
         warnings = [f"set {row['set']}: {text}" for row in others for text in row["warnings"]]
         yield found | {"sets": rows, "cluster_total": _total(rows), "warnings": found["warnings"] + warnings}
-        before = after
 
 
-def _read(primary: Primary) -> tuple[str, Reading]:
-    """The primary's name and its reading."""
-    node = primary.node
-    return node.name, read_overview(node.channel, node.endpoint, primary.topology["instance"])
-
-
-def _row(name: str, before: tuple[str, Reading], after: tuple[str, Reading]) -> Row:
-    # The counters of two nodes give no rate.
-    found = view(before[1] if before[0] == after[0] else after[1], after[1])
-    about = {"set": shown(name), "primary": shown(after[0]), "warnings": found["warnings"]}
+def _row(readings: SetReadings) -> Row:
+    found = view(readings.before, readings.after)
+    about = {"set": shown(readings.set), "primary": shown(readings.primary), "warnings": found["warnings"]}
     return about | {figure: found["total"][figure] for figure in (*_SUMMED, "hit_ratio", "busy")}
 
 

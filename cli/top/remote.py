@@ -4,24 +4,10 @@ from contextlib import suppress
 from typing import Any
 
 from shmcache.errors import CacheTimeout, ProtocolError, ResponseError, Unavailable
-from shmcache.protocol.wire.topology import check_topology
-from shmcache.server.common.gather import Figures
 from shmcache.server.metrics.view import Reading
 
 from ..common.connection import ControlChannel, Target
-
-
-def read_overview(channel: ControlChannel, endpoint: str, instance: str) -> Reading:
-    found = channel.call(endpoint, "overview")
-    processes = {(part, number): process for part, number, process in found["processes"]}
-    figures = Figures(
-        instance=instance,
-        up={who: process is not None for who, process in processes.items()},
-        process={who: process for who, process in processes.items() if process},
-        shards=dict(found["shards"]), gateways=dict(found["gateways"]), hub=None, took_s=0.0, cluster=found.get("cluster"),
-        **{name: found[name] for name in ("router", "relay", "words", "keeper", "aof")},
-    )  # fmt: skip
-    return Reading(figures, found["clock"], found["time"], found["started"], found["local_clients"], dict(found["silent"]))
+from ..common.readings import read_overview
 
 
 class RemoteSource:
@@ -35,9 +21,9 @@ class RemoteSource:
 
     def read(self) -> Reading:
         topology = self._channel.call(self._endpoint, "topology")
-        check_topology(topology, self._endpoint)
+        reading = read_overview(self._channel, self._endpoint, topology)
         self._slots = {shard: slot for slot, _, shard in reversed(topology["slots"])}
-        return read_overview(self._channel, self._endpoint, topology["instance"])
+        return reading
 
     def slow_logs(self, shards: list[int]) -> dict[int, Any]:
         answers = {}

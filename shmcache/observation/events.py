@@ -5,9 +5,10 @@ from typing import Final
 
 from ..limits import HISTORY_CLOCK_STEP_S, HISTORY_QUIET_S, HISTORY_STALL_S, REPLICA_BEHIND_S
 from .cluster_text import event_text, troubles
+from .figures import Figures
 from .history import Event
-from .vitals import Vitals
 
+_OPTIONS: Final = ("policy", "samples", "lfu_log_factor", "lfu_decay_ms")
 _REPORTED: Final = {
     "started": "started, {source}",
     "started_empty": "started empty: {source}",
@@ -40,38 +41,38 @@ def reported(time: float, kind: str, details: Mapping[str, object]) -> Event:
     return Event(time, kind, _REPORTED[kind].format_map(details))
 
 
-def decide_events(before: Vitals, after: Vitals, lasting: Mapping[str, float]) -> tuple[list[Event], dict[str, float]]:
+def decide_events(before: Figures, after: Figures, lasting: Mapping[str, float]) -> tuple[list[Event], dict[str, float]]:
     """The events between two readings, and the next `lasting`: each open condition, and when it was seen last."""
     events = [Event(after.time, kind, text) for kind, text in _changes(before, after)]
     events += _cluster_events(before, after)
     present = dict(_conditions(before, after))
     events += [Event(after.time, kind, text) for kind, text in present.items() if kind not in lasting]
-    still = dict.fromkeys(present, after.monotonic)
+    still = dict.fromkeys(present, after.clock)
     for condition in sorted(lasting.keys() - present.keys()):
         kind, text, quiet_s = _ENDS[condition]
-        absent_s = after.monotonic - lasting[condition]
+        absent_s = after.clock - lasting[condition]
         is_unknown = kind == "primary_back" and not _has_primary(after)
-        if absent_s < quiet_s or is_unknown or (kind == "aof_good" and after.aof not in ("good", "off")):
+        if absent_s < quiet_s or is_unknown or (kind == "aof_good" and after.aof not in ("good", "off", None)):
             still[condition] = lasting[condition]
         else:
             # The millisecond keeps the end of a short condition behind its beginning.
             time = after.time - absent_s + 0.001 if quiet_s else after.time
-            events.append(Event(time, kind, text.format(aof=after.aof)))
+            events.append(Event(time, kind, text.format(aof=after.aof or "off")))
     return list(dict.fromkeys(events)), still
 
 
-def _has_primary(vitals: Vitals) -> bool:
-    return bool(vitals.cluster and (vitals.cluster["has_lease"] or vitals.cluster["hears_primary"]))
+def _has_primary(figures: Figures) -> bool:
+    return bool(figures.cluster and (figures.cluster["has_lease"] or figures.cluster["hears_primary"]))
 
 
-def _cluster_events(before: Vitals, after: Vitals) -> list[Event]:
+def _cluster_events(before: Figures, after: Figures) -> list[Event]:
     """The agent's events that `before` lacks, each with its own time."""
     known = before.cluster["events"] if before.cluster else []
     found = after.cluster["events"] if after.cluster else []
     return [Event(event["at"], event["kind"], event_text(event)) for event in found if event not in known]
 
 
-def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
+def _changes(before: Figures, after: Figures) -> Iterator[tuple[str, str]]:
     had, has = before.total("keys"), after.total("keys")
     if any(after.growth(before, "flushes")):
         yield "flushed", f"flushed by FLUSHALL or FLUSHDB: {had:,} keys before, {has:,} after"
@@ -81,23 +82,31 @@ def _changes(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
     if after.is_replica and not before.is_replica:
         yield "demoted", "demoted to a replica: the primary's data replace its own"
     if before.is_replica and not after.is_replica:
-        yield "promoted", f"promoted to primary, epoch {after.epoch}"
-    if after.replicas_good < before.replicas_good and not (after.cluster and after.is_replica):
-        yield "replica_lost", f"a replica is disconnected or lagging: {after.replicas_good} in sync"
-    if after.replicas_good > before.replicas_good:
-        yield "replica_back", f"a replica has caught up: {after.replicas_good} in sync"
+        yield "promoted", f"promoted to primary, epoch {after.word('epoch')}"
+    were_good, good = before.word("replicas_good"), after.word("replicas_good")
+    if good < were_good and not (after.cluster and after.is_replica):
+        yield "replica_lost", f"a replica is disconnected or lagging: {good} in sync"
+    if good > were_good:
+        yield "replica_back", f"a replica has caught up: {good} in sync"
     if after.snapshots_failed > before.snapshots_failed:
         yield "snapshot_failed", f"a snapshot failed: {after.snapshot_error}"
-    step_s = (after.time - before.time) - (after.monotonic - before.monotonic)
+    step_s = (after.time - before.time) - (after.clock - before.clock)
     if abs(step_s) >= HISTORY_CLOCK_STEP_S:
         yield "clock_stepped", f"the clock stepped by {step_s:+.1f} s"
-    old = before.options
-    if changed := [f"{name} {old[name]} -> {new}" for name, new in after.options.items() if new != old[name]]:
+    old = _options(before)
+    if changed := [f"{name} {old[name]} -> {new}" for name, new in _options(after).items() if new != old[name]]:
         yield "options_changed", f"options changed: {', '.join(changed)}"
 
 
-def _conditions(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
+def _options(figures: Figures) -> dict[str, object]:
+    memory = f"{figures.total('memory_bytes') / 2**20:.1f} MB"
+    of_workers = {name: figures.headers[0][name] for name in _OPTIONS}
+    return {"memory": memory, "min_replicas_to_write": figures.word("replicas_needed")} | of_workers
+
+
+def _conditions(before: Figures, after: Figures) -> Iterator[tuple[str, str]]:
     memory = f"memory {100 * after.total('used_bytes') / max(1, after.total('memory_bytes')):.0f} %"
+    good, needed = after.word("replicas_good"), after.word("replicas_needed")
     if after.cluster:
         # The agent reports the other troubles as events.
         yield from (one for one in troubles(after.cluster, after.time) if one.kind in ("no_primary", "agent_stalled"))
@@ -111,16 +120,16 @@ def _conditions(before: Vitals, after: Vitals) -> Iterator[tuple[str, str]]:
         yield "aof_failed", f"the append-only file failed: {after.aof_error}"
     if after.aof in ("full", "failed") and after.aof_refuses:
         yield "writes_refused", "writes are refused: they cannot reach the disk"
-    elif after.replicas_good < after.replicas_needed and not after.is_replica:
-        yield "writes_refused", f"writes are refused: {after.replicas_good} of {after.replicas_needed} needed replicas"
+    elif good < needed and not after.is_replica:
+        yield "writes_refused", f"writes are refused: {good} of {needed} needed replicas"
     if after.is_replica and after.behind_s is None:
         yield "replica_behind", "this replica has not caught up with its primary yet"
     elif (after.behind_s or 0) > REPLICA_BEHIND_S:
         yield "replica_behind", f"this replica is {after.behind_s:.0f} s behind its primary"
     stalled = [
         str(number)
-        for number, (then, now) in enumerate(zip(before.shards, after.shards, strict=True))
-        if then["heartbeat_ms"] == now["heartbeat_ms"] < 1000 * (after.time - HISTORY_STALL_S) and not now["clean"]
+        for number, now in after.headers.items()
+        if before.headers[number]["heartbeat_ms"] == now["heartbeat_ms"] < 1000 * (after.time - HISTORY_STALL_S) and not now["clean"]
     ]
     if stalled:
         yield "worker_stalled", f"no progress for {HISTORY_STALL_S:g} s in worker {', '.join(stalled)}"

@@ -29,6 +29,7 @@ from ..limits import (
 from ..protocol.shm.names import history_name
 from ..protocol.shm.presence import is_running
 from ..protocol.shm.regions import check_owner, create_region, opened, owner_of
+from .figures import Figures
 
 HISTORY_LAYOUT_VERSION: Final = 1
 _MAGIC: Final = b"SHMCHIST"
@@ -190,3 +191,30 @@ class HistoryWriter:
 
     def close(self) -> None:
         os.close(self._fd)
+
+
+def row_between(before: Figures, after: Figures) -> Row:
+    seconds = after.clock - before.clock
+
+    def rate(*names: str) -> float:
+        return sum(sum(after.growth(before, name)) for name in names) / seconds
+
+    busy_ns = after.growth(before, "busy_ns")
+    return Row(
+        time=after.time,
+        seconds=seconds,
+        ops_per_s=rate("commands", "local_hits", "local_misses"),
+        hits_per_s=rate("hits", "local_hits"),
+        misses_per_s=rate("misses", "local_misses"),
+        evicted_per_s=rate("evicted"),
+        expired_per_s=rate("expired"),
+        errors_per_s=rate("errors"),
+        slow_per_s=rate("slow"),
+        busy=min(1.0, max(busy_ns) / 1e9 / seconds),
+        behind_s=after.behind_s or 0.0,
+        busiest_shard=busy_ns.index(max(busy_ns)),
+        replicas_good=after.word("replicas_good"),
+        keys=after.total("keys"),
+        used_bytes=after.total("used_bytes"),
+        memory_bytes=after.total("memory_bytes"),
+    )

@@ -12,9 +12,10 @@ from rich.console import Console
 
 from shmcache.cli.common.reply import formatted
 from shmcache.cli.stats import table
-from shmcache.cli.stats.figures import fragmentation, rate, total
+from shmcache.cli.stats.figures import fragmentation, total
 from shmcache.replication.tail import Logged, tail
 from shmcache.server.supervisor import regions
+from tests.metrics.test_view import shard as shard_figures
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance
 from tests.support.words import in_process
@@ -151,23 +152,21 @@ def test_formatted_replies():
 
 @pytest.mark.parametrize(("used", "taken", "text"), [(32, 1 << 16, "-"), (60_000, 66_000, "1.100"), (1 << 20, 64 << 20, "64.000")])
 def test_a_nearly_empty_heap_shows_no_fragmentation(used: int, taken: int, text: str):
-    shard = {"shard": 0, "heap_used_bytes": used, "heap_committed_bytes": taken}
+    shard = shard_figures(shard=0, heap_used_bytes=used, heap_committed_bytes=taken)
     shard["fragmentation"] = fragmentation(shard)
     console = Console(record=True)
     console.print(table.view({"shards": [shard], "total": total([shard])}))
     assert ["fragmentation", text, text] in [line.split() for line in console.export_text().splitlines()]
 
 
-def test_totals_and_rates():
-    """Sums, the worst percentile, and a rate over a restart."""
-    shard = {"keys": 1, "hits": 3, "misses": 1, "heap_used_bytes": 100, "heap_committed_bytes": 200, "commands": 10}
+def test_totals():
+    """Sums, and the worst percentile."""
+    shard = shard_figures(keys=1, hits=3, misses=1, heap_used_bytes=100, heap_committed_bytes=200)
     shard["latencies"] = {"read": {"count": 2, "p50_ns": 5}}
     whole = total([shard, shard | {"latencies": {"read": {"count": 1, "p50_ns": 9}}}])
     assert whole["latencies"]["read"] == {"count": 3, "p50_ns": 9}
     assert (whole["keys"], whole["hit_ratio"], whole["fragmentation"]) == (2, 0.75, 2.0)
-    assert fragmentation({}) == 1.0
-    assert rate({"commands": 10}, {"commands": 30}, 2.0) == 10.0
-    assert rate({"commands": 100}, {"commands": 30}, 2.0) == 15.0
+    assert fragmentation(shard_figures()) == 1.0
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from shmcache.cluster.view import View
 from shmcache.observation.cluster_status import move_progress, status_of
 from shmcache.observation.cluster_text import event_text, report, troubles
 from shmcache.observation.events import decide_events
-from shmcache.observation.vitals import Vitals
+from shmcache.observation.figures import Figures
 from shmcache.protocol.shm.cluster import FOREVER_US, Memory, Word
 from shmcache.protocol.wire.membership import ALONE, NO_STANDBY, NodeRecord, Orders, RelayReport, SetState
 from shmcache.protocol.wire.moves import Move, Moves
@@ -109,7 +109,7 @@ def test_history_does_not_take_a_dead_agent_for_a_primary():
     header = dict.fromkeys((*counters, "policy", "samples", "lfu_log_factor", "lfu_decay_ms"), 0)
     shards, events = [header | {"heartbeat_ms": NOW_S * 1000}], [failover(1)]
     states = [status(), status(lease=0), status(lease=0, agent=3), *[status(events=events)] * 2]
-    readings = [Vitals(NOW_S, 0, shards, cluster=one) for one in states]
+    readings = [Figures("x", NOW_S, 0, dict(enumerate(shards)), cluster=one) for one in states]
     kinds, lasting = [], {}
     for before, after in pairwise(readings):
         found, lasting = decide_events(before, after, lasting)

@@ -8,7 +8,7 @@ import pytest
 import shmcache
 from shmcache.cli.common.connection import parse_target
 from shmcache.cli.common.sets import find_sets
-from shmcache.cli.stats import sets as stats_sets
+from shmcache.cli.stats import reports as stats_sets
 from shmcache.cli.top import cluster as top_sets
 from shmcache.protocol.connections import curve
 from tests.support.instance import wait_until

@@ -6,7 +6,7 @@ other policies any key may be missing, so no write depends on what is there.
 
 import time
 
-from shmcache.observation.vitals import read_vitals
+from shmcache.server.common.gather import read_regions
 from tests.lifecycles import workload
 from tests.lifecycles.lifecycle import EVENTS, SETTLE_S, Lifecycle, connected
 from tests.replication.pairs import wait_caught_up, wait_equal
@@ -78,7 +78,7 @@ class PressureLifecycle(Lifecycle):
                 self._ballast |= dict.fromkeys(keys)
 
     def _count_figures(self) -> None:
-        shards = read_vitals(self.primary.name, self.primary.options["workers"]).shards
+        shards = read_regions(self.primary.name, self.primary.options["workers"]).headers.values()
         self.counts["seen evicting"] += any(shard["evicted"] for shard in shards)
         self.counts["seen releasing"] += any(shard["released_bytes"] for shard in shards)
         self.counts["seen lending"] += any(shard["limit_bytes"] > shard["memory_bytes"] for shard in shards)

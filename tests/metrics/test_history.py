@@ -19,8 +19,17 @@ from shmcache.cli.app import run
 from shmcache.cli.history import as_text, parse_since
 from shmcache.errors import LayoutMismatch, ShmcacheError
 from shmcache.observation.events import decide_events
-from shmcache.observation.history import DAY, HISTORY_BYTES, HOUR, Event, HistoryWriter, Row, read_history
-from shmcache.observation.vitals import Vitals, row_between
+from shmcache.observation.figures import Figures
+from shmcache.observation.history import (
+    DAY,
+    HISTORY_BYTES,
+    HOUR,
+    Event,
+    HistoryWriter,
+    Row,
+    read_history,
+    row_between,
+)
 from shmcache.server.supervisor.regions import purge
 from shmcache.server.supervisor.restarting.restarts import restart_delay_s
 from tests.support.instance import instance_folder, remove_objects, running_instance, wait_until
@@ -113,11 +122,14 @@ def test_a_crash_loop_does_not_push_out_its_cause(name):
     assert (len(deaths), sum(event["count"] for event in deaths), deaths[-1]["time"]) == (20, 5000, 5001)
 
 
-def vitals(second, **changes):
+def figures(second, **changes):
     shard = dict.fromkeys([*COUNTERS.split(), "samples", "lfu_log_factor", "lfu_decay_ms", "clean"], 0)
     shard |= {"keys": 5, "used_bytes": 1, "memory_bytes": 2, "policy": "a", "heartbeat_ms": second * 1000}
     shard |= {key: changes.pop(key) for key in changes.keys() & shard.keys()}
-    return Vitals(second, second, [shard])._replace(**changes)
+    words = {name: changes.pop(name, 0) for name in ("is_replica", "epoch", "current_as_of_ms", "replicas_good", "replicas_needed")}
+    if "behind_s" in changes:
+        words |= {"is_replica": 1, "current_as_of_ms": 1000 * (second - changes.pop("behind_s"))}
+    return Figures("main", changes.pop("time", second), second, {0: shard}, words, **changes)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +143,7 @@ def vitals(second, **changes):
         ([{"out_of_memory": 1}] * 3, "out_of_memory out_of_memory_end"),
         ([{"is_replica": True}, {}], "demoted replica_behind promoted replica_current"),
         ([{"replicas_good": 1}, {}], "replica_back replica_lost"),
-        ([{"behind_s": 6}, {"behind_s": 9}, {"behind_s": 1}], "replica_behind replica_current"),
+        ([{"behind_s": 6}, {"behind_s": 9}, {"behind_s": 1}], "demoted replica_behind replica_current"),
         ([{"replicas_needed": 1}], "options_changed writes_refused"),
         ([{"aof": "full", "aof_refuses": True}, {"aof": "good"}], "aof_full writes_refused aof_good writes_accepted"),
         ([{"aof": state} for state in ("failed", "basing", "failed", "full", "good")], "aof_failed aof_full aof_good"),
@@ -142,16 +154,16 @@ def vitals(second, **changes):
     ],
 )
 def test_events_of_readings_40_seconds_apart(states, expected):
-    before, lasting, found = vitals(0), {}, []
+    before, lasting, found = figures(0), {}, []
     for state in states:
-        after = vitals(before.monotonic + 40, **state)
+        after = figures(before.clock + 40, **state)
         events, lasting = decide_events(before, after, lasting)
         before, found = after, found + [event.kind for event in events]
     assert found == expected.split()
 
 
 def test_rates_ignore_the_wall_clock_and_lowered_counters():
-    row = row_between(vitals(0, local_misses=99), vitals(10, time=-5, commands=30, local_hits=20, busy_ns=4e9))
+    row = row_between(figures(0, local_misses=99), figures(10, time=-5, commands=30, local_hits=20, busy_ns=4e9))
     assert (row.ops_per_s, row.misses_per_s, row.busy) == (5, 0, 0.4)
 
 

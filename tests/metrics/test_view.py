@@ -14,23 +14,24 @@ from shmcache.cli.stats import figures as sums
 from shmcache.cli.stats import table
 from shmcache.cli.top.screen import Screen
 from shmcache.cli.top.terminal import Painter
-from shmcache.server.common.gather import Figures
+from shmcache.observation.figures import Figures
 from shmcache.server.metrics.exposition import Exposition
 from shmcache.server.metrics.view import Reading, view
 from tests.support.traffic import HOSTILE
 
 COUNTERS = ("commands", "local_hits", "local_misses", "hits", "misses", "evicted", "busy_ns")
+OTHERS = (*sums.SUMMED, "cross_commands", "pool_bytes", "ceiling_bytes", "eviction_age_s", "replica", "epoch", "fenced_writes", "ops_per_s")
 
 
 def shard(**changes: Any) -> dict[str, Any]:
-    return dict.fromkeys(COUNTERS, 0) | {"keys": 10, "used_bytes": 50, "memory_bytes": 100} | changes
+    gauges = {"keys": 10, "used_bytes": 50, "memory_bytes": 100, "policy": "allkeys-lru", "latencies": {}, "fragmentation": 1.0, "hit_ratio": None}
+    return dict.fromkeys((*COUNTERS, *OTHERS), 0) | gauges | changes
 
 
 def reading(second: float, shards: list[dict[str, Any] | None], **changes: Any) -> Reading:
     up = {("worker", str(number)): found is not None for number, found in enumerate(shards)}
     answers = {number: found for number, found in enumerate(shards) if found}
-    figures = Figures("main", up, answers, None, None, None, None, {}, None, None, 0.0)
-    return Reading(replace(figures, **changes), second, 1_800_000_000 + second)
+    return Reading(Figures("main", 1_800_000_000 + second, second, up=up, shards=answers, **changes))
 
 
 def replica(name: str, lag_ms: int, connected: bool = True) -> dict[str, Any]:
@@ -60,7 +61,7 @@ def test_warnings_come_gravest_first():
     relay = {"links": [{"upstream": "a", "state": "down"}], "replicas": [replica("b", 4200), replica("c", 0, False), replica("d", 9)]}
     shards = [shard(busy_ns=98e7), None, shard(policy="noeviction", used_bytes=99)]
     after = reading(1, shards, relay=relay, aof="full", keeper={"snapshot_overdue": True})
-    after = replace(after, restarts={("hub", ""): after.time - 5, ("router", ""): after.time - 61})
+    after = replace(after, restarts={("hub", ""): after.figures.time - 5, ("router", ""): after.figures.time - 61})
     assert view(reading(0, [shard()] * 3), after)["warnings"] == [
         "worker 1 does not answer",
         "writes do not reach the disk (aof full)",

@@ -8,8 +8,8 @@ import pytest
 
 import shmcache
 from shmcache.limits import HEARTBEAT_MS
-from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
+from shmcache.server.common.gather import read_regions
 from tests.replication.pairs import primary, replica
 from tests.support.instance import running_instance, wait_until
 
@@ -37,7 +37,8 @@ def test_an_idle_worker_wakes_about_once_a_second(options, tmp_path):
 
         wait_until(is_dormant, 30)
         assert all(
-            time.time() - shard["heartbeat_ms"] / 1000 < 5 for shard in read_vitals(instance.name, 4).shards
+            time.time() - shard["heartbeat_ms"] / 1000 < 5
+            for shard in read_regions(instance.name, 4).headers.values()
         )
 
 
@@ -67,5 +68,5 @@ def test_a_dormant_worker_expires_keys_and_satisfies_the_shortest_watchdog():
     with running_instance(worker_timeout="1s") as instance, shmcache.connect(instance.url) as client:
         pid = instance.worker_pid()
         client.set("key", 1, ex=DORMANT_AFTER_S + 4)
-        wait_until(lambda: read_vitals(instance.name, 1).total("expired") == 1, 30)
+        wait_until(lambda: read_regions(instance.name, 1).total("expired") == 1, 30)
         assert instance.worker_pid() == pid

@@ -12,8 +12,8 @@ from cli.stats.figures import total
 from shmcache._engine import taken_bytes_max
 from shmcache.observation.history import read_history
 from shmcache.observation.shares import nominal_bytes
-from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.wire import control
+from shmcache.server.common.gather import read_regions
 from shmcache.server.supervisor.regions import list_objects
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
 from tests.replication.test_two_way import mesh
@@ -33,11 +33,16 @@ WAIT_S = 60
 
 
 def figures(instance: RunningInstance, name: str) -> list[int]:
-    return [shard[name] for shard in read_vitals(instance.name, instance.options["workers"]).shards]
+    return [
+        shard[name] for shard in read_regions(instance.name, instance.options["workers"]).headers.values()
+    ]
 
 
 def shown_limits(instance: RunningInstance) -> list[int]:
-    return [nominal_bytes(shard) for shard in read_vitals(instance.name, instance.options["workers"]).shards]
+    return [
+        nominal_bytes(shard)
+        for shard in read_regions(instance.name, instance.options["workers"]).headers.values()
+    ]
 
 
 def fill(instance: RunningInstance, tag: str, megabytes: int) -> int:

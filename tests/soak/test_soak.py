@@ -20,8 +20,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shmcache.observation.vitals import read_vitals
 from shmcache.option_values import parse_size
+from shmcache.server.common.gather import read_regions
 from shmcache.server.supervisor.regions import list_objects
 from tests.soak.client import HITS, IS_FULL, PHASES, READS, Plan, habit_of
 from tests.support.instance import running_instance
@@ -111,10 +111,12 @@ class Soak:
     def _sample(self, step: tuple[int, str]) -> None:
         objects = list_objects(self._instance.name)
         taken = sum(one.allocated_bytes for one in objects if not one.name.endswith(".log")) / MEMORY_BYTES
-        vitals = read_vitals(self._instance.name, WORKERS)
+        figures = read_regions(self._instance.name, WORKERS)
         found = footprint("server", self._pids) + footprint("client", [one.pid for one in self._clients])
-        found.update(keys=vitals.total("keys"), used=vitals.total("used_bytes") / MEMORY_BYTES, taken=taken)
-        found["shard"] = max(shard["limit_bytes"] for shard in vitals.shards) * WORKERS / MEMORY_BYTES
+        found.update(keys=figures.total("keys"), used=figures.total("used_bytes") / MEMORY_BYTES, taken=taken)
+        found["shard"] = (
+            max(shard["limit_bytes"] for shard in figures.headers.values()) * WORKERS / MEMORY_BYTES
+        )
         self.peaks[step] |= found
         self.ends[step] = taken
         is_full = self.peak("used", step[0]) > 0.95
@@ -146,8 +148,8 @@ def test_memory_and_descriptors_stay_level():
     options = {"memory": MEMORY_BYTES, "workers": WORKERS, "resp": "127.0.0.1:0", "log_level": "warning"}
     with running_instance(**options) as instance, contextlib.closing(Soak(instance)) as soak:
         soak.run()
-        vitals = read_vitals(instance.name, WORKERS)
-    totals = {name: vitals.total(name) for name in ("evicted", "expired", "refaults", "released_bytes")}
+        figures = read_regions(instance.name, WORKERS)
+    totals = {name: figures.total(name) for name in ("evicted", "expired", "refaults", "released_bytes")}
     reads, hits = (sum(soak.rows[slot, word] for slot in range(CLIENTS)) for word in (READS, HITS))
     print(f"{hits:,} values verified in {reads:,} reads;", totals, instance.log())
     skewed = max(soak.peaks[cycle, "skew"]["shard"] for cycle in range(CYCLES))

@@ -19,8 +19,8 @@ import redis
 
 import shmcache
 from shmcache._engine import key_slot, taken_bytes_max
-from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.server.common.gather import read_regions
 from shmcache.server.supervisor.regions import list_objects
 from tests.support.instance import CheckFailed, running_instance, wait_until
 from tests.support.room import MB, PATIENCE_S, stats
@@ -91,7 +91,7 @@ def tag_of(shard, shards):
 
 
 def headers(instance):
-    return read_vitals(instance.name, instance.options["workers"]).shards
+    return list(read_regions(instance.name, instance.options["workers"]).headers.values())
 
 
 def evicted(instance):

@@ -1,63 +1,87 @@
-"""All figures of an instance at one moment: one call to each of its processes, at most once in METRICS_CACHE_S.
+"""The collector of an instance's statistics, for the command line, the metrics, the history and INFO.
 
-They are the control calls that `shmcache stats` and `shmcache replicas` make, over the same unix sockets; gateways have one of their own for it. What
-stands in the regions of replication and persistence is read from there, so role, epoch and the state of the append-only file are known also while relay
-and keeper are down.
+`read_regions` reads shared memory, so a hung process does not delay it. A `Gatherer` adds the answers to one control call to each process; gateways have
+a socket of their own for it. `ShardTotals` reads what the workers have stored for INFO.
 """
 
 import json
-import os
 import socket
 import threading
 import time
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection
+from contextlib import closing, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from ..._engine import EngineError, local_clients
-from ...errors import InstanceNotFound, ShmcacheError
+from ..._engine import EngineError, Reader, Summaries, local_clients, local_lookups, region_info
+from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
 from ...observation.cluster_status import read_status
-from ...protocol.attach import header_of
+from ...observation.figures import Figures, Process
+from ...protocol.shm import persistence
 from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.names import region_name
-from ...protocol.shm.persistence import PersistenceRegion
 from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.control import Call, Caller
 from .paths import figures_path, ipc_endpoint, socket_folder
 
-Process = tuple[str, str]
-"""Its part in the instance, and its number ("" for all but workers and gateways)."""
-
+_PARTS: Final = ("worker", "router", "hub", "relay", "agent", "keeper", "gateway")
+_WORDS: Final = ("is_replica", "epoch", "current_as_of_ms", "replicas_good", "replicas_known")
 _ANSWER_BYTES: Final = 65_536
 _LEAST_WAIT_S: Final = 0.001
 """For answers that are there already."""
 
 
-@dataclass(frozen=True, slots=True)
-class Figures:
-    """What was found out. A process that is down, or does not answer in time, stands in `up` as False and nowhere else."""
+def read_regions(instance: str, shards: int = 0, pause: Callable[[], None] = lambda: None) -> Figures:
+    """The figures in shared memory, with the headers of this many shards. `pause` is called after each. Raises OSError, EngineError, ShmcacheError."""
+    now, clock, headers = time.time(), time.monotonic(), {}
+    for shard in range(shards):
+        headers[shard] = _header(instance, shard)
+        pause()
+    found: dict[str, Any] = {}
+    with suppress(InstanceNotFound, LayoutMismatch), closing(ReplicationRegion.open(instance)) as relay:
+        found["words"] = {name: relay.word(Word[name.upper()]) for name in _WORDS} | {"replicas_needed": (relay.replicas_needed() or (0, 0))[0]}
+        found["cluster"] = read_status(instance)
+    with suppress(InstanceNotFound, LayoutMismatch), closing(persistence.PersistenceRegion.open(instance)) as keeper:
+        found |= {
+            "aof": keeper.state.name.lower(),
+            "aof_trouble": keeper.trouble,
+            "aof_refuses": bool(keeper.word(persistence.Word.REFUSES)),
+            "aof_error": keeper.text(persistence.Text.AOF_ERROR),
+            "snapshots_failed": keeper.word(persistence.Word.SNAPSHOTS_FAILED),
+            "snapshot_error": keeper.text(persistence.Text.SNAPSHOT_ERROR),
+        }
+    return Figures(instance, now, clock, headers, **found)
 
-    instance: str
-    up: dict[Process, bool]
-    shards: dict[int, dict[str, Any]]
-    router: dict[str, Any] | None
-    hub: dict[str, Any] | None
-    relay: dict[str, Any] | None
-    words: dict[str, int] | None
-    """From the replication region; None without one."""
-    gateways: dict[int, dict[str, Any]]
-    keeper: dict[str, Any] | None
-    aof: str | None
-    """State of the append-only file; None if nothing is kept on disk."""
-    took_s: float
-    process: dict[Process, dict[str, Any]] = field(default_factory=dict)
-    shm: os.statvfs_result = field(default_factory=lambda: os.statvfs("/dev/shm"))
-    cluster: dict[str, Any] | None = None
-    """From the cluster region; None without one."""
+
+def _header(instance: str, shard: int) -> dict[str, Any]:
+    with opened(region_name(instance, shard, "data")) as data, opened(region_name(instance, shard, "hints")) as hints:
+        hits, misses = local_lookups(hints)
+        return region_info(data) | {"local_hits": hits, "local_misses": misses}
+
+
+class ShardTotals:
+    """The sums of the statistics that workers store in their logs' headers. No worker has to wake up for them."""
+
+    def __init__(self) -> None:
+        self._summaries = Summaries()
+        self._snapshot: DirectorySnapshot | None = None
+
+    def read(self, snapshot: DirectorySnapshot, reader: Reader) -> dict[str, Any] | None:
+        """With the names of the control call `stats`. None until every worker has stored its part."""
+        with suppress(OSError, ShmcacheError):
+            if snapshot is not self._snapshot:
+                summaries = Summaries()
+                for record in snapshot.shards:
+                    with opened(record.log_name, writable=True) as fd:
+                        summaries.add_shard(fd)
+                self._summaries, self._snapshot = summaries, snapshot
+            if (total := self._summaries.total(reader)) is not None:
+                return total | {"policy": reader.shard_info(0)["policy"]}
+        return None
 
 
 class Gatherer:
@@ -69,37 +93,40 @@ class Gatherer:
         self._instance, self._gateways, self._finds_gateways = instance, gateways or 0, gateways is None
         self._directory = Directory.open(instance)
         self._folder = folder or str(socket_folder(self._directory.snapshot()))
-        self._is_node = False
         self._caller = Caller()
-        self._region: ReplicationRegion | None = None
         self._lock = threading.Lock()
         self._last: Figures | None = None
         self._last_at = 0.0
 
     def figures(self, age_s_max: float = METRICS_CACHE_S) -> Figures:
-        """New ones, or those of a moment ago. Raises ShmcacheError."""
+        """Those of all processes: new ones, or those of a moment ago. Raises ShmcacheError."""
         with self._lock:
             if self._last is None or time.monotonic() - self._last_at >= age_s_max:
-                self._last = self._gather()
+                self._last = self._gather(_PARTS, METRICS_ANSWERS_S_MAX)
                 self._last_at = time.monotonic()
             return self._last
+
+    @classmethod
+    def once(cls, instance: str, parts: Collection[str], timeout_s: float) -> Figures:
+        """Ask only the processes of these kinds, such as "worker". Raises ShmcacheError."""
+        with closing(cls(instance, "", None)) as gatherer:
+            return gatherer._gather(parts, timeout_s)
 
     def slow_logs(self, shards: list[int]) -> dict[int, Any]:
         """The slow log of each of these shards whose worker answers in time."""
         with self._lock:
-            calls = self._calls(self._directory.snapshot())
+            calls = self._calls(self._directory.snapshot(), read_regions(self._instance))
             workers = [("worker", str(shard)) for shard in shards]
             asked: dict[Process, tuple[str, str, dict[str, Any]]] = {who: (call[0], "slow_log", {}) for who in workers if (call := calls[who])}
             return {int(who[1]): log for who, log in self._ask(asked, time.monotonic() + METRICS_ANSWERS_S_MAX).items()}
 
-    def _gather(self) -> Figures:
-        began = time.monotonic()
-        snapshot = self._directory.snapshot()
-        calls = self._calls(snapshot)
-        asked = self._ask_gateways()
-        answers = self._ask({who: call for who, call in calls.items() if call is not None}, began + METRICS_ANSWERS_S_MAX)
-        gateways = _heard(asked, began + METRICS_ANSWERS_S_MAX)
-        clients = _local_clients(self._instance)
+    def _gather(self, parts: Collection[str], timeout_s: float) -> Figures:
+        snapshot, stored = self._directory.snapshot(), read_regions(self._instance)
+        calls = {who: call for who, call in self._calls(snapshot, stored).items() if who[0] in parts}
+        asked = self._ask_gateways() if "gateway" in parts else {}
+        answers = self._ask({who: call for who, call in calls.items() if call is not None}, stored.clock + timeout_s)
+        gateways = _heard(asked, stored.clock + timeout_s)
+        clients = _local_clients(self._instance) if "worker" in parts else {}
         shards = {int(shard): clients | answer for (part, shard), answer in answers.items() if part == "worker"}
         router, hub = answers.get(("router", ""), {}).get("router"), answers.get(("hub", ""), {}).get("hub")
         relay, keeper = answers.get(("relay", "")), answers.get(("keeper", ""))
@@ -111,11 +138,18 @@ class Gatherer:
         process |= {("agent", ""): answers["agent", ""]} if ("agent", "") in answers else {}
         process |= {("gateway", str(number)): found["process"] for number, found in gateways.items()}
         up = {who: who in answers for who in calls} | {("gateway", str(number)): number in gateways for number in range(self._gateways)}
-        words, aof, took_s = self._words(), self._aof(), time.monotonic() - began
-        cluster = read_status(self._instance) if self._is_node else None
-        return Figures(self._instance, up, shards, router, hub, relay, words, gateways, keeper, aof, took_s, process, cluster=cluster)
+        headers = {}
+        for shard in (record.shard for record in snapshot.shards if record.shard not in shards):
+            # A new worker may be replacing the region.
+            with suppress(OSError, ShmcacheError, EngineError):
+                headers[shard] = _header(self._instance, shard)
+        # The clock stays that of the start: healthy workers answer at once, however long a hung one makes the others wait.
+        return replace(
+            stored, time=time.time(), took_s=time.monotonic() - stored.clock, headers=headers, up=up, process=process,
+            shards=shards, gateways=gateways, router=router, hub=hub, relay=relay, keeper=keeper,
+        )  # fmt: skip
 
-    def _calls(self, snapshot: DirectorySnapshot) -> dict[Process, tuple[str, str, dict[str, Any]] | None]:
+    def _calls(self, snapshot: DirectorySnapshot, stored: Figures) -> dict[Process, tuple[str, str, dict[str, Any]] | None]:
         """Of every process that should be there: endpoint, call, arguments; None if there is none to be asked now."""
         calls: dict[Process, tuple[str, str, dict[str, Any]] | None] = {}
         for record in snapshot.shards:
@@ -125,19 +159,18 @@ class Gatherer:
         calls["router", ""] = (local[0], "stats", {"router": True}) if local else None
         if snapshot.hub_endpoints:
             calls["hub", ""] = (snapshot.hub_endpoints[0], "stats", {}) if snapshot.hub_pid else None
-        if self._replication() is not None:
-            calls["relay", ""] = (self._endpoint("relay"), "replicas", {})
-            self._is_node = self._is_node or read_status(self._instance) is not None
-        if self._is_node:
-            calls["agent", ""] = (self._endpoint("agent"), "stats", {})
-        keeper = self._endpoint("keeper")
-        # It may come at any time, too: when somebody asks for a snapshot.
-        if Path(keeper.removeprefix("ipc://")).exists():
-            calls["keeper", ""] = (keeper, "status", {})
+        if stored.words is not None:
+            calls["relay", ""] = self._call("relay", "replicas")
+        if stored.cluster is not None:
+            calls["agent", ""] = self._call("agent", "stats")
+        # It may come at any time: when somebody asks for a snapshot.
+        if keeper := self._call("keeper", "status"):
+            calls["keeper", ""] = keeper
         return calls
 
-    def _endpoint(self, part: str) -> str:
-        return ipc_endpoint(Path(self._folder), self._instance, part)
+    def _call(self, part: str, name: str) -> tuple[str, str, dict[str, Any]] | None:
+        endpoint = ipc_endpoint(self._folder, self._instance, part)
+        return (endpoint, name, {}) if Path(endpoint.removeprefix("ipc://")).exists() else None
 
     def _ask_gateways(self) -> dict[int, socket.socket]:
         """By their numbers, those that have taken the question."""
@@ -156,39 +189,14 @@ class Gatherer:
                 connection.close()
         return asked
 
-    def _aof(self) -> str | None:
-        try:
-            region = PersistenceRegion.open(self._instance)
-        except ShmcacheError:
-            return None
-        state = region.state.name.lower()
-        region.close()
-        return state
-
     def _ask(self, calls: dict[Process, tuple[str, str, dict[str, Any]]], until: float) -> dict[Process, Any]:
         """All at once; those that have answered by then."""
         results = self._caller.call_all({who: Call(*call) for who, call in calls.items()}, until - time.monotonic())
         return {who: result for who, result in results.items() if isinstance(result, dict | list)}
 
-    def _replication(self) -> ReplicationRegion | None:
-        if self._region is None:
-            # It may come at any time: an instance can be told to replicate while it runs.
-            with suppress(InstanceNotFound):
-                self._region = ReplicationRegion.open(self._instance)
-        return self._region
-
-    def _words(self) -> dict[str, int] | None:
-        region = self._replication()
-        if region is None:
-            return None
-        names = ("is_replica", "epoch", "current_as_of_ms", "replicas_good", "replicas_known")
-        return {name: region.word(Word[name.upper()]) for name in names}
-
     def close(self) -> None:
         with self._lock:
             self._caller.close()
-            if self._region is not None:
-                self._region.close()
 
 
 def _local_clients(instance: str) -> dict[str, int]:
@@ -196,15 +204,6 @@ def _local_clients(instance: str) -> dict[str, int]:
     with suppress(OSError, ShmcacheError, EngineError), opened(region_name(instance, 0, "hints"), writable=True) as fd:
         return {"clients": local_clients(fd)}
     return {}
-
-
-def silent_shards(snapshot: DirectorySnapshot, figures: Figures) -> dict[int, dict[str, Any]]:
-    """Region headers of the shards whose workers did not answer: their keys and memory still count."""
-    headers = {}
-    for record in snapshot.shards:
-        if record.shard not in figures.shards and (header := header_of(record.data_name)):
-            headers[record.shard] = header
-    return headers
 
 
 def ask_gateway(path: Path, request: bytes, timeout_s: float) -> Any:

@@ -30,19 +30,19 @@ from ...protocol.subcommands import full_name
 from ...protocol.wire.needs import parse_ack
 from ...protocol.wire.streams import stream_path
 from ..common.ack_waiters import doorbell_name, first_waiter, port_threads
+from ..common.gather import ShardTotals
 from ..common.logs import say_unaccepted
 from ..common.paths import bell_path, ipc_endpoint
 from ..common.role import raise_descriptor_limit
 from ..common.settings import GatewaySettings
 from . import calls, leasing, monitoring, units, unsent
 from .acl.guard import Guard
-from .asking import GatewayAdministration
+from .asking import GatewayAdministration, call_workers
 from .attempts import Attempts
 from .busy import Busy
 from .clients import Clients, Welcome, hello_parts
 from .connection import Connection, State, Totals
-from .diagnostics.call_stats import CallStats
-from .diagnostics.shard_stats import COUNTERS, ShardStats
+from .diagnostics.call_stats import COUNTERS, CallStats
 from .diagnostics.slowlog import SlowLog
 from .figures import Figures
 from .pausing import Pause
@@ -86,7 +86,7 @@ class Gateway:
         """How to wake the clients that wait in Python, by their ids; the argument asks for an error."""
         self.stopping: asyncio.Future[None] = loop.create_future()
         self.pause, self.busy = Pause(self), Busy(self)
-        self.shard_stats = ShardStats(self)
+        self._totals = ShardTotals()
         self.turns, self.infos = Turns(), SharedResults()
         self.clients_possible = max(1, raise_descriptor_limit() - RESP_DESCRIPTORS_KEPT)
         """With the descriptors that this process may have."""
@@ -227,9 +227,15 @@ class Gateway:
         """Results of one request to the hub. Raises ShmcacheError."""
         return list(await self.run(hub_steps(self.hub, request, Patience.after(RESP_TIMEOUT_S))))
 
+    async def shard_stats(self) -> list[dict[str, Any]]:
+        """Parts to be added up, with the names of the control call `stats`. Raises ShmcacheError."""
+        attachment = self.attachment()
+        total = attachment and self._totals.read(attachment.snapshot, attachment.reader)
+        return [total] if total else await call_workers(self, "stats")
+
     async def totals(self) -> dict[str, int]:
         """Counters of all workers, added up."""
-        shards = await self.shard_stats.read()
+        shards = await self.shard_stats()
         return {name: sum(shard.get(name, 0) for shard in shards) for name in COUNTERS}
 
     # --- clients ------------------------------------------------------------------------------------

@@ -1,15 +1,15 @@
 """The metrics: names, kinds, labels and meanings in one table, and what makes samples of an instance's figures. Nothing is asked here."""
 
-import time
+import os
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, get_args
 
 from ...observation.cluster_status import ROLES, eligible_count, move_progress
 from ...observation.cluster_text import unstarted_sets
+from ...observation.figures import Figures
 from ...observation.functions import functions_in
 from ...protocol.shm.persistence import State
 from ...replication.receiving.link import State as LinkState
-from ..common.gather import Figures
 
 PREFIX: Final = "shmcache_"
 _MS: Final = 0.001
@@ -386,8 +386,9 @@ def _look_up(found: dict[str, Any], path: list[str]) -> float | None:
 def _add_instance(figures: Figures, version: str, add: Add) -> None:
     add("info", 1, name=figures.instance, version=version)
     add("scrape_seconds", figures.took_s)
-    add("shm_bytes", figures.shm.f_blocks * figures.shm.f_frsize)
-    add("shm_free_bytes", figures.shm.f_bavail * figures.shm.f_frsize)
+    shm = os.statvfs("/dev/shm")
+    add("shm_bytes", shm.f_blocks * shm.f_frsize)
+    add("shm_free_bytes", shm.f_bavail * shm.f_frsize)
     for (part, shard), up in figures.up.items():
         add("up", up, **_who(part, shard))
     words = figures.words
@@ -399,8 +400,8 @@ def _add_instance(figures: Figures, version: str, add: Add) -> None:
     add("epoch", words["epoch"])
     add("replicas_close", words["replicas_good"])
     add("replicas_counted", words["replicas_known"])
-    if words["is_replica"] and words["current_as_of_ms"]:
-        add("replica_age_seconds", max(0.0, time.time() - words["current_as_of_ms"] * _MS))
+    if figures.behind_s is not None:
+        add("replica_age_seconds", figures.behind_s)
 
 
 def _add_node(status: dict[str, Any], relay: dict[str, Any] | None, add: Add) -> None:

@@ -9,10 +9,12 @@ from typing import Any, Final, Protocol
 
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import VIEW_ROWS_MAX
+from ...observation.figures import Process
 from ...observation.hot_keys import HotKeys
+from ...protocol.releases import check_instance
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.presence import count_clients, is_running
-from ..common.gather import Gatherer, Process, silent_shards
+from ..common.gather import Gatherer
 from .view import Reading, Row, view
 
 _POLL_S: Final = 1.0
@@ -48,6 +50,7 @@ class LocalSource:
         with ExitStack() as held:
             self._directory = Directory.open(instance)
             self._check_running()
+            check_instance(instance, self._directory.snapshot().release)
             self._gatherer = gatherer or held.enter_context(closing(Gatherer(instance, "", None)))
             # All other figures are of use without samples.
             with suppress(ShmcacheError, OSError):
@@ -61,16 +64,13 @@ class LocalSource:
     def read(self) -> Reading:
         self._check_running()
         snapshot, figures = self._directory.snapshot(), self._gatherer.figures(age_s_max=0)
-        # Healthy workers answer at once, however long a hung one makes the others wait.
-        clock = time.monotonic() - figures.took_s
         if not snapshot.router_endpoints:
             # An instance that a client has started has no router until one is needed.
             figures = replace(figures, up={who: up for who, up in figures.up.items() if who[0] != "router"})
-        headers = silent_shards(snapshot, figures)
         started, clients = snapshot.supervisor_started_ms / 1000, count_clients(self._instance)
         has_samples = len(self._unsampled) < len(snapshot.shards)
         hot_keys = self._hot_keys.top(VIEW_ROWS_MAX) if self._hot_keys and has_samples else None
-        return Reading(figures, clock, time.time(), started, clients, headers, hot_keys=hot_keys)
+        return Reading(figures, started, clients, hot_keys=hot_keys)
 
     def slow_logs(self, shards: list[int]) -> dict[int, Any]:
         return self._gatherer.slow_logs(shards)
@@ -108,9 +108,9 @@ def _readings(source: Source) -> Iterator[Reading]:
         reading = source.read()
         for who, process in reading.figures.process.items():
             if pids.setdefault(who, process["pid"]) != process["pid"]:
-                pids[who], restarts[who] = process["pid"], reading.time
-        slow = [number for number, shard in reading.figures.shards.items() if shard.get("slow")]
-        if wanted := [number for number in slow if reading.clock >= due.get(number, 0)]:
+                pids[who], restarts[who] = process["pid"], reading.figures.time
+        slow = [number for number, shard in reading.figures.shards.items() if shard["slow"]]
+        if wanted := [number for number in slow if reading.figures.clock >= due.get(number, 0)]:
             logs = logs | source.slow_logs(wanted)
-            due |= dict.fromkeys(wanted, reading.clock + _SLOW_LOG_S)
+            due |= dict.fromkeys(wanted, reading.figures.clock + _SLOW_LOG_S)
         yield replace(reading, restarts=dict(restarts), slow_logs=logs)

@@ -8,10 +8,10 @@ from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX, VIEW_WARNING_CELLS_MAX
 from ...observation import cluster_text
 from ...observation.backups import backup_troubles
 from ...observation.cluster_status import move_progress
+from ...observation.figures import Figures, Process
 from ...observation.functions import described_command, described_key, functions_in
 from ...observation.shares import nominal_bytes, total_memory_bytes
 from ...protocol.shown import shown
-from ..common.gather import Figures, Process
 
 Row = dict[str, Any]
 
@@ -26,14 +26,9 @@ class Reading:
     """An instance at one moment. None: the source cannot tell."""
 
     figures: Figures
-    clock: float
-    """Monotonic seconds."""
-    time: float
-    """Unix seconds, as are all other times here."""
     started: float | None = None
+    """Unix seconds, as are the times in `restarts`."""
     local_clients: int | None = None
-    headers: dict[int, Row] = field(default_factory=dict)
-    """Region headers of the shards whose workers did not answer."""
     restarts: dict[Process, float] = field(default_factory=dict)
     slow_logs: dict[int, Any] = field(default_factory=dict)
     hot_keys: list[Row] | None = None
@@ -48,7 +43,7 @@ def view(before: Reading, after: Reading) -> Row:
     sums = ("ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "commands_per_s", "cross_per_s", "keys", "used_bytes", "memory_bytes")
     total: Row = {name: _sum([shard[name] for shard in shards]) for name in sums}
     if total["memory_bytes"] is not None:
-        total["memory_bytes"] = total_memory_bytes((after.headers | figures.shards).values())
+        total["memory_bytes"] = total_memory_bytes((figures.headers | figures.shards).values())
     ages = [shard["eviction_age_s"] for shard in shards if shard["evicted_per_s"] and shard["eviction_age_s"] is not None]
     if words["is_replica"]:
         # It counts the evictions of its primary, whose age it does not know.
@@ -64,10 +59,10 @@ def view(before: Reading, after: Reading) -> Row:
     functions = functions_in(figures.shards.values())
     found = {
         "instance": shown(figures.instance, VIEW_NAME_CELLS_MAX),
-        "time": round(after.time, 3),
+        "time": round(figures.time, 3),
         "role": "replica" if words["is_replica"] else "primary",
         "epoch": words["epoch"],
-        "uptime_s": None if after.started is None else max(0, round(after.time - after.started)),
+        "uptime_s": None if after.started is None else max(0, round(figures.time - after.started)),
         "total": total,
         "shards": shards,
         "hot_keys": None if after.hot_keys is None else [_hot_key(key, functions) for key in after.hot_keys],
@@ -75,7 +70,7 @@ def view(before: Reading, after: Reading) -> Row:
         "slow_commands": _slow_commands(after.slow_logs, functions),
         "replication": list(_replication(figures.relay, figures.cluster)) if figures.relay else [],
         "cluster": figures.cluster and _cluster(figures.cluster, figures),
-        "disk": _disk(after),
+        "disk": _disk(figures),
     }
     return found | {"warnings": [shown(text, VIEW_WARNING_CELLS_MAX) for text in _warnings(found, after)]}
 
@@ -109,7 +104,7 @@ def hit_ratio(row: Row) -> float | None:
 
 def _shard(number: int, before: Reading, after: Reading) -> Row:
     old, new = before.figures.shards.get(number, {}), after.figures.shards.get(number, {})
-    seconds = after.clock - before.clock
+    seconds = after.figures.clock - before.figures.clock
 
     def rate(*names: str) -> float | None:
         """Workers of older releases lack some counters, and start the others at 0."""
@@ -117,7 +112,7 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
             return None
         return round(float(sum(new[name] - old[name] for name in names)) / seconds, 1)
 
-    gauges, busy_ns = new or after.headers.get(number, {}), rate("busy_ns")
+    gauges, busy_ns = new or after.figures.headers.get(number, {}), rate("busy_ns")
     row = {
         "shard": number,
         "up": bool(new),
@@ -166,8 +161,8 @@ def _replication(relay: Row, cluster: Row | None) -> Iterator[Row]:
         }
 
 
-def _disk(reading: Reading) -> Row | None:
-    aof, keeper = reading.figures.aof, reading.figures.keeper or {}
+def _disk(figures: Figures) -> Row | None:
+    aof, keeper = figures.aof, figures.keeper or {}
     if not keeper and aof in (None, "off"):
         return None
     snapshot, file = keeper.get("last_snapshot") or {}, keeper.get("aof") or {}
@@ -175,7 +170,7 @@ def _disk(reading: Reading) -> Row | None:
         "aof": aof or "off",
         "aof_policy": file.get("policy"),
         "sync_p99_s": file.get("sync_p99_s"),
-        "snapshot_age_s": max(0, round(reading.time - snapshot["ended_ms"] / 1000)) if snapshot else None,
+        "snapshot_age_s": max(0, round(figures.time - snapshot["ended_ms"] / 1000)) if snapshot else None,
         "snapshot_bytes": snapshot.get("bytes"),
         "snapshot_overdue": bool(keeper.get("snapshot_overdue")),
         "writes_since_snapshot": keeper.get("records_since_snapshot"),
@@ -187,7 +182,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     """The gravest first: a small screen shows only some."""
     figures, disk = reading.figures, found["disk"]
     cause = f": {disk['last_error']}" if disk and disk["last_error"] else ""
-    troubles = dict(cluster_text.troubles(figures.cluster, reading.time)) if figures.cluster else {}
+    troubles = dict(cluster_text.troubles(figures.cluster, figures.time)) if figures.cluster else {}
     explained = ("agent", "") if "agent_stalled" in troubles else None
     yield from (f"{' '.join(who).strip()} does not answer" for who, up in figures.up.items() if not up and who != explained)
     yield from troubles.values()
@@ -197,8 +192,8 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     if figures.relay and figures.relay.get("paused"):
         yield f"writes wait for a {'planned failover' if figures.cluster else 'switchover'}"
     for who, when in reading.restarts.items():
-        if 0 <= reading.time - when < _RESTART_SHOWN_S:
-            yield f"{' '.join(who).strip()} restarted {reading.time - when:.0f} s ago"
+        if 0 <= figures.time - when < _RESTART_SHOWN_S:
+            yield f"{' '.join(who).strip()} restarted {figures.time - when:.0f} s ago"
     for peer in found["replication"]:
         if peer["state"] != "following":
             yield f"{peer['kind']} {shown(peer['name'], 40)} is {peer['state']}"

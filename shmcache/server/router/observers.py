@@ -17,7 +17,7 @@ from ...observation.shares import nominal_bytes
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.presence import count_clients
-from ..common.gather import Gatherer, silent_shards
+from ..common.gather import Gatherer
 from ..common.network.tcp import Traffic, traffic_of
 
 Reply = Callable[[dict[str, Any] | BaseException], None]
@@ -59,22 +59,20 @@ class Observers:
 
     def _overview(self) -> dict[str, Any]:
         self._gatherer = self._gatherer or Gatherer(self._snapshot.instance, "", None)
-        clock, figures = time.monotonic(), self._gatherer.figures(age_s_max=0)
+        figures = self._gatherer.figures(age_s_max=0)
         return {
-            "clock": clock,
-            "time": time.time(),
             "started": self._snapshot.supervisor_started_ms / 1000,
             "local_clients": count_clients(figures.instance),
             "processes": [[*who, figures.process.get(who)] for who in figures.up],
             "shards": list(figures.shards.items()),
             "silent": [
                 [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes")} | {"limit_bytes": nominal_bytes(header)}]
-                for shard, header in silent_shards(self._snapshot, figures).items()
+                for shard, header in figures.headers.items()
             ],
             "host": _host() if figures.cluster else None,
             "gateways": list(figures.gateways.items()),
             "keeper": figures.keeper and {name: figures.keeper.get(name) for name in _OF_KEEPER} | {"has_archive": bool(figures.keeper.get("archive"))},
-        } | {name: getattr(figures, name) for name in ("router", "relay", "words", "aof", "cluster")}
+        } | {name: getattr(figures, name) for name in ("clock", "time", "router", "relay", "words", "aof", "cluster")}
 
     def close(self) -> None:
         self._pool.shutdown(cancel_futures=True)

@@ -3,6 +3,7 @@
 import contextlib
 import time
 from collections import deque
+from dataclasses import replace
 from typing import Any, Final, Self
 
 from ...limits import (
@@ -13,8 +14,9 @@ from ...limits import (
     HISTORY_SHARDS_PER_S,
 )
 from ...observation.events import decide_events, reported
-from ...observation.history import DAY, HOUR, Event, HistoryWriter, Ring, read_history
-from ...observation.vitals import Vitals, read_vitals, row_between
+from ...observation.figures import Figures
+from ...observation.history import DAY, HOUR, Event, HistoryWriter, Ring, read_history, row_between
+from ..common.gather import read_regions
 from .plan import Plan
 from .yielding import give_way
 
@@ -27,8 +29,8 @@ class Recorder:
         self._writer: HistoryWriter | None = None
         self._reports: deque[Event] = deque(maxlen=HISTORY_EVENTS_MAX)
         self._lasting: dict[str, float] = {}
-        self._last: Vitals | None = None
-        self._row_starts: dict[Ring, Vitals] = {}
+        self._last: Figures | None = None
+        self._row_starts: dict[Ring, Figures] = {}
         self._down_since: dict[str, float] = {}
         self._look_at = 0.0
         self._started = time.time()
@@ -77,7 +79,7 @@ class Recorder:
         if not self._has_begun:
             return
         give_way()
-        now = read_vitals(self._plan.instance, self._plan.workers, give_way)
+        now = read_regions(self._plan.instance, self._plan.workers, give_way)
         give_way()
         events, self._lasting = decide_events(self._last or self._at_start(now), now, self._lasting)
         give_way()
@@ -87,17 +89,17 @@ class Recorder:
             writer.add_event(event)
         for ring, row_s in _ROW_S.items():
             start = self._row_starts.setdefault(ring, now)
-            if now.monotonic - start.monotonic > (0 if is_last else row_s):
+            if now.clock - start.clock > (0 if is_last else row_s):
                 writer.add_row(ring, row_between(start, now))
                 self._row_starts[ring] = now
         if is_last:
             writer.pulse(0)
 
-    def _at_start(self, first: Vitals) -> Vitals:
+    def _at_start(self, first: Figures) -> Figures:
         """A node joins its set, and may lose writes, before the first reading. An earlier run has recorded older events."""
         if first.cluster is None:
             return first
-        return first._replace(cluster=first.cluster | {"events": [event for event in first.cluster["events"] if event["at"] < self._started]})
+        return replace(first, cluster=first.cluster | {"events": [event for event in first.cluster["events"] if event["at"] < self._started]})
 
     def end(self, reason: str) -> None:
         """Write the last events, the stop, and the unfinished rows."""

@@ -14,8 +14,8 @@ from shmcache.cli.cluster.probes import check_ready
 from shmcache.errors import OutOfMemory, ShmcacheError
 from shmcache.limits import BALANCE_REST_S
 from shmcache.observation.shares import nominal_bytes
-from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.attach import open_reader
+from shmcache.server.common.gather import read_regions
 from tests.cluster.rounds import data
 from tests.cluster.rounds.machine import SMALLER_MEMORY_BYTES
 from tests.cluster.rounds.site import SLACK_S
@@ -69,7 +69,7 @@ def await_returned_loans(site):
         for machine in site.machines.values():
             if machine.has_lease():
                 with machine.inside():
-                    shards = read_vitals(machine.node.name, machine.node.options["workers"]).shards
+                    shards = read_regions(machine.node.name, machine.node.options["workers"]).headers.values()
                 if any(nominal_bytes(shard) < shard["memory_bytes"] // 2 for shard in shards):
                     return f"{machine} has the limits {[nominal_bytes(shard) for shard in shards]}"
         return ""

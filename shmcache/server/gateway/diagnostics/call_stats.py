@@ -5,12 +5,14 @@ itself. One that is split over several shards counts once for each.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from ...common.calls import Calls, CallsByName
 from .. import asking
 from ..rows import ROWS
 
+COUNTERS: Final = ("hits", "misses", "expired", "expired_subkeys", "evicted", "script_calls")
+"""The counters of the shards that CONFIG RESETSTAT resets too."""
 Told = Mapping[str, Any]
 """By a worker: its shard and generation, and what it has carried out."""
 

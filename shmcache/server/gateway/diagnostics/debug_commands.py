@@ -55,7 +55,7 @@ async def memory(client: Connection, args: list[bytes]) -> Any:
             return "OK"
         case "MALLOC-STATS":
             return Verbatim("The data are in shared memory pages: see MEMORY STATS.")
-    return MemoryFigures(await gateway.shard_stats.read(), gateway.client_totals()).stats()
+    return MemoryFigures(await gateway.shard_stats(), gateway.client_totals()).stats()
 
 
 _NOTHING_TO_DO: Final = (

@@ -21,8 +21,8 @@ from ..arguments import word
 from ..connection import Connection
 from ..replies import Verbatim
 from ..rows import answers
+from .call_stats import COUNTERS
 from .memory_figures import MemoryFigures
-from .shard_stats import COUNTERS
 
 SECTIONS: Final = (
     "server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules", "commandstats", "errorstats", "latencystats", "cluster", "keyspace",
@@ -55,7 +55,7 @@ async def _sections(client: Connection, chosen: list[str]) -> Verbatim:
     """Other clients get the same text, so only the kind of this one's port may matter."""
     gateway = client.gateway
     gateway.count()
-    shards = await gateway.shard_stats.read() if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
+    shards = await gateway.shard_stats() if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
     text = []
     for name in chosen:
         build = globals()[f"_{name}"]

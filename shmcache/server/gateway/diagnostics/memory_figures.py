@@ -22,7 +22,7 @@ class MemoryFigures:
     """Of all shards together."""
 
     def __init__(self, shards: list[dict[str, Any]], clients: Totals) -> None:
-        """`shards`: from `ShardStats.read`."""
+        """`shards`: from `Gateway.shard_stats`."""
 
         def total(name: str) -> int:
             return sum(shard.get(name, 0) for shard in shards)
