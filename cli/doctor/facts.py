@@ -36,15 +36,13 @@ def read_text(path: str) -> str | None:
         return None
 
 
-def mount_option(mounts: str, point: str, option: str) -> str | None:
-    """Value of `option=` of the file system mounted at `point`, from the text of /proc/mounts."""
-    value = None
-    for line in mounts.splitlines():
-        fields = line.split()
-        if len(fields) > 3 and fields[1] == point:
-            given = dict(part.partition("=")[::2] for part in fields[3].split(","))
-            value = given.get(option)
-    return value
+def mount_option(point: str, option: str) -> str | None:
+    """Value of `option=` of the file system that was mounted last at `point`."""
+    try:
+        options = {mount.mountpoint: mount.opts for mount in psutil.disk_partitions(all=True)}.get(point, "")
+    except OSError:
+        return None
+    return dict(part.partition("=")[::2] for part in options.split(",")).get(option)
 
 
 LOGIND_FOLDERS = ("etc/systemd", "run/systemd", "usr/local/lib/systemd", "usr/lib/systemd")
@@ -96,7 +94,7 @@ def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
     full = sum(each.demand.shm_bytes for each in running)
     unlimited = 1 << 30
     shmem_enabled = read_text("/sys/kernel/mm/transparent_hugepage/shmem_enabled")
-    mount_huge = mount_option(read_text("/proc/mounts") or "", "/dev/shm", "huge")
+    mount_huge = mount_option("/dev/shm", "huge")
     readers = [(each.client_processes, each.demand.memory_bytes) for each in running]
     return [
         checks.check_space(total, free),

@@ -46,22 +46,22 @@ def loaded_engine(maps: str) -> tuple[str, bool]:
 
 
 def _processes(supervisor: int) -> Iterator[Process]:
-    for pid in [supervisor, *(child.pid for child in psutil.Process(supervisor).children())]:
-        with contextlib.suppress(OSError):
-            title = re.match(r"shmcache \S+: (\w+(?: \d+)?)", _read(pid, "cmdline"))
-            limit = re.search(r"Max open files +(\d+)", _read(pid, "limits"))
-            engine = loaded_engine(_read(pid, "maps"))
-            role = "supervisor" if pid == supervisor else title[1] if title else f"pid {pid}"
-            if limit:
-                yield Process(role, pid, len(os.listdir(f"/proc/{pid}/fd")), int(limit[1]), *engine)
+    parent = psutil.Process(supervisor)
+    for process in [parent, *parent.children()]:
+        with contextlib.suppress(OSError, psutil.Error):
+            title = re.match(r"shmcache \S+: (\w+(?: \d+)?)", " ".join(process.cmdline()))
+            role = "supervisor" if process is parent else title[1] if title else f"pid {process.pid}"
+            # psutil's memory maps have no inodes.
+            engine = loaded_engine(_read(process.pid, "maps"))
+            yield Process(role, process.pid, process.num_fds(), process.rlimit(psutil.RLIMIT_NOFILE)[0], *engine)
 
 
-def swapped_regions(smaps: str, instance: str) -> dict[str, int]:
-    """Bytes by region. For shared memory, `Swap` counts the object's pages, whichever process has touched them."""
-    pattern = rf" /dev/shm/(shmcache\.{re.escape(instance)}\.\S+)\n(?:.*\n)*?Swap: +(\d+) kB"
+def swapped_regions(pid: int, instance: str) -> dict[str, int]:
+    """Bytes by path. For shared memory, `swap` counts the object's pages, whichever process has touched them."""
     found: dict[str, int] = {}
-    for region, size in re.findall(pattern, smaps):
-        found[region] = max(found.get(region, 0), int(size) << 10)
+    for mapping in psutil.Process(pid).memory_maps(grouped=False):
+        if mapping.path.startswith(f"/dev/shm/shmcache.{instance}."):
+            found[mapping.path] = max(found.get(mapping.path, 0), mapping.swap)
     return found
 
 
@@ -193,8 +193,8 @@ class Running:
         # Reading smaps walks a worker's page tables, so it is done only if the host uses swap.
         for process in self._processes if psutil.swap_memory().used else ():
             if process.role.startswith("worker"):
-                with contextlib.suppress(OSError):
-                    found |= swapped_regions(_read(process.pid, "smaps"), self.name)
+                with contextlib.suppress(OSError, psutil.Error):
+                    found |= swapped_regions(process.pid, self.name)
         return sum(found.values())
 
     def _disk_checks(self, keeper: dict[str, Any], times_disk: bool) -> Iterator[Check]:

@@ -22,7 +22,6 @@ from ..common.connection import ControlChannel, check_running
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns
 
 if TYPE_CHECKING:
     from shmcache.protocol.shm.directory import DirectorySnapshot
@@ -66,9 +65,11 @@ def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, 
 
 def _command_line(pid: int, namespace: int) -> bytes:
     """Empty if the process is hidden, or if its pid is another container's."""
-    with suppress(OSError):
+    import psutil
+
+    with suppress(OSError, psutil.Error):
         if namespace in (0, os.stat("/proc/self/ns/pid").st_ino):
-            return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").strip()
+            return os.fsencode(" ".join(psutil.Process(pid).cmdline())).strip()
     return b""
 
 
@@ -136,8 +137,10 @@ def _print(local: list[dict[str, Any]], found: dict[str, Any], top: int) -> None
 
 
 def _print_table(title: str, count: int, rows: list[list[str]], aligns: str) -> None:
+    from .table import print_table
+
     print(f"{title}: {count:,}")
     if len(rows) > 1:
-        print_columns(rows, aligns, cut=-1)
+        print_table(rows, aligns, cut=-1)
     if count >= len(rows):
         print(f"and {count - len(rows) + 1:,} more")

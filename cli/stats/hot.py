@@ -15,7 +15,6 @@ from ..common.connection import check_running
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns
 
 _NAME_CELLS = 120
 
@@ -55,6 +54,8 @@ def hot(
 
 
 def _print(rows: list[dict[str, Any]], rate: float) -> None:
+    from .table import print_table
+
     print(f"about {rate:,.0f} accesses per second" + ("" if rows else "; no hot keys"))
     table = [["SHARE", "OPS/S", "WRITES", "SHARD", "DB", "KEY"]]
     for row in rows:
@@ -62,4 +63,4 @@ def _print(rows: list[dict[str, Any]], rate: float) -> None:
         database = "-" if row["database"] is None else str(row["database"])
         table.append([*figures, str(row["shard"]), database, shown(row["name"], _NAME_CELLS) or '""'])
     if rows:
-        print_columns(table, ">>>>><", 5)
+        print_table(table, ">>>>><", 5)

@@ -15,7 +15,6 @@ from ..common import reply
 from ..common.instance import Instance
 from ..common.options import Json, Timeout
 from ..common.sets import note_one_node
-from .columns import print_columns
 from .curve import show_curve
 
 _NAME_CELLS = 120
@@ -61,6 +60,8 @@ def memory(
 
 
 def _print(found: dict[str, Any], asked: list[bytes]) -> None:
+    from .table import print_table
+
     used, limit, total = format_size(found["used_bytes"]), format_size(found["memory_bytes"]), found["total"]
     seen = "all" if found["sampled"] == 1 else f"1 in {1 / found['sampled']:,.0f}"
     print(f"{found['keys']:,} keys, {used} of {limit} used; scanned {seen} in {found['seconds']:.1f} s")
@@ -83,12 +84,12 @@ def _print(found: dict[str, Any], asked: list[bytes]) -> None:
     if found["dead_bytes"]:
         rows.append(["(expired or deleted)", "", format_size(found["dead_bytes"]), "", "", ""])
     print()
-    print_columns(rows, "<>>>>>", cut=0)
+    print_table(rows, "<>>>>>", cut=0)
 
     ttls, idles = ([_share(total[field], span) for span in total[field]] for field in ("ttl_bytes", "idle_bytes"))
     spans = ["MEMORY BY", "< 1 MIN", "< 1 H", "< 1 D", "LONGER", "NONE"]
     print()
-    print_columns([spans, ["TTL", *ttls], [f"time since {found['idle_since']}", *idles, ""]], "<>>>>>", cut=0)
+    print_table([spans, ["TTL", *ttls], [f"time since {found['idle_since']}", *idles, ""]], "<>>>>>", cut=0)
 
     if found["largest"]:
         rows = [["LARGEST" if found["sampled"] == 1 else "LARGEST IN THE SAMPLE", "TYPE", "MEMORY", "ELEMENTS"]]
@@ -96,7 +97,7 @@ def _print(found: dict[str, Any], asked: list[bytes]) -> None:
             elements = "" if row["elements"] is None else f"{row['elements']:,}"
             rows.append([_label(row, "name"), row["type"], format_size(row["bytes"]), elements])
         print()
-        print_columns(rows, "<<>>", cut=0)
+        print_table(rows, "<<>>", cut=0)
 
 
 def _label(row: dict[str, Any], field: str) -> str:

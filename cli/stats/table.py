@@ -1,14 +1,18 @@
 """The figures as Rich tables."""
 
+import shutil
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
+from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
 from rich.table import Column, Table
 from rich.text import Text
 
 from shmcache.observation.cluster_text import report
+from shmcache.observation.functions import short_call
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
@@ -16,6 +20,30 @@ from .figures import is_nearly_empty
 
 _NAME_CELLS = 40
 _CHANNELS_SHOWN = 5
+_CUT_CELLS_MIN = 24
+
+
+def _aligned(rows: Sequence[Sequence[str]], aligns: str) -> str:
+    """A table that is never wrapped or cut. `aligns` has `<` or `>` for each column."""
+    columns = (Column(justify="left" if align == "<" else "right") for align in aligns)
+    table = Table(*columns, box=None, pad_edge=False, show_header=False)
+    for row in rows:
+        table.add_row(*map(Text, row))
+    lines = Console(width=sys.maxsize, height=1).render_lines(table, pad=False)
+    return "\n".join("".join(segment.text for segment in line).rstrip() for line in lines)
+
+
+def print_table(rows: Sequence[Sequence[str]], aligns: str, cut: int) -> None:
+    """On a terminal, the column `cut` is shortened to fit. Rich would drop the ends, in which keys differ."""
+    encoding = sys.stdout.encoding or "utf-8"
+    texts = [[shown(cell).encode(encoding, "backslashreplace").decode(encoding) for cell in row] for row in rows]
+    if sys.stdout.isatty():
+        widths = [max(map(cell_len, column)) for column in zip(*texts, strict=True)]
+        room = max(_CUT_CELLS_MIN, shutil.get_terminal_size().columns - sum(widths) + widths[cut] - 2 * (len(widths) - 1))
+        for row in texts:
+            if cell_len(row[cut]) > room:
+                row[cut] = shown(short_call(row[cut]), room)
+    print(_aligned(texts, aligns))
 
 
 def _count(value: Any) -> str:
@@ -66,9 +94,7 @@ def _sets(found: dict[str, Any]) -> Text:
         sizes = format_size(row["used_bytes"]), format_size(row["memory_bytes"])
         figures = _count(row["keys"]), *sizes, _ratio(row["hit_ratio"]), _count(row["evicted"]), _count(row["ops_per_s"])
         rows.append([shown(name, _NAME_CELLS), shown(primary, _NAME_CELLS), *figures])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    cells = ((f"{cell:{align}{width}}" for cell, align, width in zip(row, "<<>>>>>>", widths, strict=True)) for row in rows)
-    return Text("\n".join(map("  ".join, cells)))
+    return Text(_aligned(rows, "<<>>>>>>"))
 
 
 def view(found: dict[str, Any]) -> Group:

@@ -95,8 +95,11 @@ def test_limits_clock_kernel_layout_and_workers():
     assert checks.check_workers("x", 8, 2).level == "warn"
 
 
-def test_mount_options_are_those_of_the_last_mount_on_the_point():
+def test_mount_options_are_those_of_the_last_mount_on_the_point(tmp_path, monkeypatch):
     """/proc/mounts lists covered mounts too; the last one counts."""
     mounts = "tmpfs /dev/shm tmpfs rw,huge=never 0 0\ntmpfs /dev/shm tmpfs rw,huge=always,inode64 0 0\n"
-    assert facts.mount_option(mounts, "/dev/shm", "huge") == "always"
-    assert facts.mount_option(mounts, "/tmp", "huge") is None
+    (tmp_path / "self").mkdir()
+    (tmp_path / "self/mounts").write_text(mounts)
+    monkeypatch.setattr(facts.psutil, "PROCFS_PATH", str(tmp_path))
+    assert facts.mount_option("/dev/shm", "huge") == "always"
+    assert facts.mount_option("/tmp", "huge") is None

@@ -124,8 +124,7 @@ def test_few_descriptors_a_full_disk_and_their_remedies():
         assert any("p99" in check["finding"] for check in told)
         worker = instance.worker_pid()
         assert all(process.engine for process in instance_facts._processes(instance.pid))
-        smaps = instance_facts._read(worker, "smaps").replace(" 0 kB", " 8 kB")
-        assert instance_facts.swapped_regions(smaps, instance.name)[f"shmcache.{instance.name}.0.data"] >= 4096
+        assert f"/dev/shm/shmcache.{instance.name}.0.data" in instance_facts.swapped_regions(worker, instance.name)
 
         limits = resource.prlimit(worker, resource.RLIMIT_NOFILE)
         resource.prlimit(worker, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{worker}/fd")) + 1, limits[1]))

@@ -12,7 +12,7 @@ from shmcache.cli.app import build
 from shmcache.cli.doctor import facts
 from shmcache.cli.doctor.checks import Check
 from shmcache.cli.doctor.instance_checks import check_cross_shard
-from shmcache.cli.stats.columns import print_columns
+from shmcache.cli.stats.table import print_table
 from shmcache.cli.top.screen import Screen
 from shmcache.config import OPTIONS
 from shmcache.observation.functions import short_call
@@ -61,8 +61,16 @@ def test_long_names_of_functions_stay_distinct(capsys: Capture, monkeypatch: pyt
         assert [(len(cell), cell[:8]) for cell in cells] == [(width, "monthly_")] * 3
     monkeypatch.setenv("COLUMNS", "46")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    print_columns([[key] for key in keys], "<", 0)
+    print_table([[key] for key in keys], "<", 0)
     assert capsys.readouterr().out.split() == [short_call(key) for key in keys]
+
+
+def test_a_pipe_gets_whole_keys_as_text(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "20")
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    key = "[bold]a[/x] :smile: " + "word " * 40 + "end"
+    print_table([["N", "KEY"], ["100", key], ["7", "日本"]], "><", 1)
+    assert capsys.readouterr().out == f"  N  KEY\n100  {key}\n  7  日本\n"
 
 
 def test_serve_shows_the_usual_options_first_and_each_option_once(capsys: Capture) -> None:
