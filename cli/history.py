@@ -105,7 +105,7 @@ def history(name: Instance = "default", since: Since = None, as_json: Json = Fal
         if not list_objects(name):
             # Its error names the instances that there are.
             Directory.open(name)
-        fail(f"instance {name!r} has no history: it is starting, an older release started it, or /dev/shm is full")
+        fail(f"instance {name!r} has no history: it is starting, or /dev/shm is full")
     note_one_node(name)
     found = {part: [item for item in items if item["time"] >= start] for part, items in whole.items()}
     if as_json:

@@ -169,11 +169,11 @@ def _backups(figures: Figures) -> dict[str, Any]:
     if (keeper := figures.keeper) is None:
         return {"backup_troubles": ["the keeper, which writes the backups, does not answer"]} if figures.aof else {}
     troubles = list(backup_troubles(keeper))
-    if keeper.get("snapshot_overdue"):
+    if keeper["snapshot_overdue"]:
         troubles.append(f"a snapshot is overdue: {shown(keeper['last_error']) or 'it is slow'}")
-    if keeper.get("short_window"):
+    if keeper["short_window"]:
         troubles.append(shown(keeper["short_window"]))
-    return {"backup_troubles": troubles} | {field: keeper[field] for field in ("archive", "aside") if keeper.get(field)}
+    return {"backup_troubles": troubles} | {field: keeper[field] for field in ("archive", "aside") if keeper[field]}
 
 
 def aside_text(saved: dict[str, Any]) -> str:
@@ -240,11 +240,11 @@ def as_text(found: dict[str, Any]) -> str:
         f"{found['instance']}: {found['state']}, pid {found['pid']}, up {found['uptime_s']:.0f} s",
         f"  workers {alive} of {len(shards)} alive"
         + "".join(f", shard {s['shard']} is down" for s in shards if not s["owner_alive"])
-        + "".join(f", shard {s['shard']} has been unresponsive for {s['stalled_s']} s" for s in shards if s.get("stalled_s")),
+        + "".join(f", shard {s['shard']} has been unresponsive for {s['stalled_s']} s" for s in shards if s["stalled_s"]),
         *(f"  {progress_line(progress)}" for progress in found.get("progress", ())),
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
-        *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
+        *([f"  archive {shown(archive['url'])}, {archive['lag_s']:.0f} s behind the disk"] if (archive := found.get("archive")) else []),
         *([f"          {archive['delay']}"] if archive and archive.get("delay") else []),
         *(f"  aside   {aside_text(saved)}" for saved in found.get("aside", ())),
         *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),

@@ -27,16 +27,14 @@ class Protection:
 
     @classmethod
     def of(cls, overview: Mapping[str, Any], replicas: int) -> Self:
-        """`overview`: the router's answer. That of an earlier release lacks some fields."""
+        """`overview`: the router's answer."""
         keeper = overview["keeper"]
         if keeper is None:
             # With an AOF state, the keeper exists but has not answered.
-            keeper = {"has_archive": None if overview["aof"] else False}
+            keeper = {"has_archive": None if overview["aof"] else False, "snapshot_every_ms": 0}
             disk = None if overview["aof"] else _NO_DISK
         elif keeper["aof"]:
             disk = f"--aof {keeper['aof']['policy']}"
-        elif keeper.get("snapshot_every_ms") is None:
-            disk = None
         else:
             schedules = "snapshot_every_ms", "snapshot_after_writes", "save_points"
             disk = _SCHEDULED if any(keeper[name] for name in schedules) else _MANUAL
@@ -44,9 +42,9 @@ class Protection:
             replicas=replicas,
             ack=(overview["relay"] or {}).get("ack"),
             disk=disk,
-            snapshot_every_ms=keeper.get("snapshot_every_ms") or inf,
-            has_archive=keeper.get("has_archive"),
-            policy=next((shard.get("policy") for _, shard in overview["shards"]), None),
+            snapshot_every_ms=keeper["snapshot_every_ms"] or inf,
+            has_archive=keeper["has_archive"],
+            policy=next((shard["policy"] for _, shard in overview["shards"]), None),
         )
 
     @property

@@ -61,8 +61,8 @@ class Answer:
                 Report.from_json(found["report"]),
                 found["relay"] and RelayReport.from_json(found["relay"]),
                 int(found["lease_left_ms"]),
-                move=MoveReport.from_json(found["move"]) if found.get("move") else None,
-                **{name: bool(found.get(name)) for name in flags},
+                move=MoveReport.from_json(found["move"]) if found["move"] else None,
+                **{name: bool(found[name]) for name in flags},
             )
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise ProtocolError(f"the answer is not an agent's: {error!r}") from None
@@ -72,7 +72,7 @@ class Answer:
         return self.memory.node
 
     def incoming(self, operation: str) -> Progress | None:
-        """Of the `full sync` or `slot move` that the node receives. Earlier releases report none."""
+        """Of the `full sync` or `slot move` that the node receives."""
         found = self.relay.progress if self.relay else ()
         # The relay samples its progress, so that outlasts the sync by a moment.
         is_over = operation == "full sync" and not (self.relay and self.relay.is_syncing)

@@ -153,12 +153,12 @@ def check_free_memory(instance: str, blockers: Sequence[tuple[str, int, int] | N
     reader, command = f"process {pid}" if pid else "a process", command_for(instance, "stats clients")
     if reason == "lookup":
         cause, advice = f"{reader} is stopped in the middle of a lookup", "continue or end that process"
-    elif reason == "older reader":
-        cause = f"{reader} reads with an earlier release of shmcache, or without /proc"
-        advice = "upgrade and restart that process"
-    else:
+    elif reason == "no barrier":
         cause, advice = "the kernel refuses membarrier", "allow that system call in the server's seccomp filter"
         command = command_for(instance, "status")
+    else:
+        cause = f"{reader} reads without /proc or without file locks"
+        advice = "restart that process with /proc mounted and file locks allowed"
     finding = f"{len(lasting)} shard(s) cannot give memory back to the system, for {waited_ms // 1000} s now: {cause}"
     return Check(name, "warn", finding, advice, command)
 
@@ -167,7 +167,7 @@ def check_disk(instance: str, keeper: Mapping[str, Any], free_bytes: int, used_b
     """`keeper`: its `status`. Before the first snapshot, the memory in use stands for a snapshot's size."""
     name, folder = f"disk of {instance}", keeper["data_dir"]
     snapshot = keeper["last_snapshot"]["bytes"] if keeper["last_snapshot"] else used_bytes
-    segment = keeper.get("segment_bytes_max", keeper["aof"]["segment_bytes"]) if keeper["aof"] else 0
+    segment = keeper["segment_bytes_max"] if keeper["aof"] else 0
     needed = 2 * snapshot + 2 * segment
     finding = f"{free_bytes // MIB} MB free at {folder}, {math.ceil(needed / MIB)} MB needed"
     if free_bytes > needed:
@@ -205,7 +205,7 @@ def check_sync(instance: str, folder: str, policy: str, times_ms: Sequence[float
 
 def check_snapshot(instance: str, keeper: Mapping[str, Any]) -> Check:
     name = f"snapshots of {instance}"
-    if keeper.get("snapshot_overdue"):
+    if keeper["snapshot_overdue"]:
         finding = f"overdue: {keeper['last_error'] or 'the snapshot is slow'}"
         return Check(name, "warn", finding, "fix the cause, then save a snapshot", command_for(instance, "snapshot save"))
     return Check(name, "ok", f"{len(keeper['snapshots'])} on disk")
@@ -215,16 +215,16 @@ def check_backups(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
     name = f"backups of {instance}"
     if troubles := "; ".join(backup_troubles(keeper)):
         yield Check(name, "fail", troubles, "check the disk and the archive's store; the keeper retries by itself", command_for(instance, "status"))
-    elif archive := keeper.get("archive"):
-        yield Check(name, "ok", f"the archive is {archive.get('lag_s', 0):.0f} s behind the disk")
-    if finding := keeper.get("short_window"):
+    elif archive := keeper["archive"]:
+        yield Check(name, "ok", f"the archive is {archive['lag_s']:.0f} s behind the disk")
+    if finding := keeper["short_window"]:
         advice = "use a larger disk, or a shorter --snapshot-every"
         yield Check(f"recovery window of {instance}", "warn", finding, advice, f"du -h {quoted(keeper['data_dir'])}")
 
 
 def check_aside(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
     """An operator knows about the sets that `snapshot restore` has made, so those are no warning."""
-    name, sets = f"replaced data of {instance}", keeper.get("aside", ())
+    name, sets = f"replaced data of {instance}", keeper["aside"]
     finding = "; ".join(map(aside_text, sets))
     if automatic := [saved["path"] for saved in sets if saved["automatic"]]:
         advice = "if keys are missing, serve a copy of these files with --data-dir; otherwise delete them"
@@ -236,14 +236,14 @@ def check_aside(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
 def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:
     """`relay`: its answer to `replicas`."""
     name, troubles = f"replication of {instance}", []
-    if conflicts := relay.get("conflicts"):
+    if conflicts := relay["conflicts"]:
         text = f"in conflict with {', '.join(one['instance'] for one in conflicts)}"
         return Check(name, "fail", text, conflicts[0]["reason"], command_for(instance, "replicas"))
-    if relay.get("role_error"):
+    if relay["role_error"]:
         advice = "repair the data directory's disk, or a reboot brings an earlier role back"
         return Check(name, "fail", f"the role is not stored: {relay['role_error']}", advice, command_for(instance, "replicas"))
     # Only a cluster node reports "move". Its agent ends a pause.
-    if relay.get("paused") and "move" not in relay:
+    if relay["paused"] and "move" not in relay:
         advice = "wait for its target, repeat the switchover, or promote one of the two"
         return Check(name, "fail", "an unfinished switchover has paused writes", advice, command_for(instance, "replicas"))
     for link in relay["links"]:

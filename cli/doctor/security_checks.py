@@ -11,7 +11,7 @@ from .checks import Check, quoted
 
 
 def read_findings(instance: str, timeout_s: float) -> dict[str, Any]:
-    """Empty if the supervisor does not answer, or is of a release without this request."""
+    """Empty if the supervisor does not answer."""
     try:
         return call_supervisor(instance, "security", timeout_s)
     except ShmcacheError:

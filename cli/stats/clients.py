@@ -49,7 +49,7 @@ def clients(
     else:
         _print(local, found, top)
     for number in found["silent_gateways"]:
-        print(f"shmcache: gateway {number} is down, busy or from an older release: its clients are not listed", file=sys.stderr)
+        print(f"shmcache: gateway {number} is down or busy: its clients are not listed", file=sys.stderr)
 
 
 def _readers(snapshot: "DirectorySnapshot") -> dict[tuple[int, int], tuple[int, int]]:
@@ -100,7 +100,7 @@ def _redis_clients(folder: Path, instance: str, timeout: float) -> dict[str, Any
             answer = ask_gateway(path, b"clients", min(timeout, 3600))
             rows += [row | {"gateway": number} for row in answer["client_list"]]
             count += answer["clients"]
-        except (OSError, ValueError, KeyError):
+        except (OSError, ValueError):
             silent.append(number)
     rows.sort(key=lambda row: (row["idle"], row["id"]))
     return {"redis": rows, "redis_count": count, "silent_gateways": sorted(silent)}
@@ -112,7 +112,7 @@ def _tcp_clients(snapshot: "DirectorySnapshot", timeout: float) -> dict[str, Any
         with ControlChannel(timeout) as channel:
             return dict(channel.call(endpoint, "clients")) if endpoint else {"tcp": [], "tcp_count": 0}
     except ShmcacheError:
-        print("shmcache: the router is down, busy or from an older release: its clients are not listed", file=sys.stderr)
+        print("shmcache: the router is down or busy: its clients are not listed", file=sys.stderr)
         return {"tcp": [], "tcp_count": None}
 
 

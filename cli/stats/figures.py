@@ -15,15 +15,15 @@ SUMMED = (
 
 def fragmentation(shard: dict[str, Any]) -> float:
     """Committed heap over used heap: 1.0 is perfect. 1.0 for an empty one; pages that any class may take do not count."""
-    used = shard.get("heap_used_bytes", 0)
-    taken = shard.get("heap_committed_bytes", 0) - shard.get("heap_free_page_bytes", 0)
+    used = shard["heap_used_bytes"]
+    taken = shard["heap_committed_bytes"] - shard["heap_free_page_bytes"]
     return round(taken / used, 3) if used else 1.0
 
 
 def is_nearly_empty(figures: dict[str, Any], shards: int) -> bool:
     """Whether the fragmentation only reflects that each size of entry starts with a whole slab."""
-    taken = figures.get("heap_committed_bytes", 0) - figures.get("heap_free_page_bytes", 0)
-    return bool(2 * figures.get("heap_used_bytes", 0) < taken <= shards * _FIRST_SLABS_BYTES)
+    taken = figures["heap_committed_bytes"] - figures["heap_free_page_bytes"]
+    return bool(2 * figures["heap_used_bytes"] < taken <= shards * _FIRST_SLABS_BYTES)
 
 
 def hit_ratio(figures: dict[str, Any]) -> float | None:
@@ -35,13 +35,13 @@ def hit_ratio(figures: dict[str, Any]) -> float | None:
 def total(shards: list[dict[str, Any]]) -> dict[str, Any]:
     """One column for all shards. A percentile of several shards is the worst of them: percentiles cannot be added.
     A client maps every shard, so that the number of clients is the largest one."""
-    summed: dict[str, Any] = {name: sum(shard.get(name, 0) for shard in shards) for name in SUMMED}
+    summed: dict[str, Any] = {name: sum(shard[name] for shard in shards) for name in SUMMED}
     summed["ops_per_s"] = round(sum(shard["ops_per_s"] for shard in shards), 1)
     summed["memory_bytes"] = total_memory_bytes(shards)
     summed["clients"] = max((shard.get("clients", 0) for shard in shards), default=0)
     families: dict[str, dict[str, int]] = {}
     for shard in shards:
-        for family, numbers in shard.get("latencies", {}).items():
+        for family, numbers in shard["latencies"].items():
             merged = families.setdefault(family, dict.fromkeys(numbers, 0))
             for name, value in numbers.items():
                 merged[name] = merged[name] + value if name == "count" else max(merged[name], value)

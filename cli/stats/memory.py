@@ -55,7 +55,7 @@ def memory(
         _print(found, asked)
     if found["silent_shards"]:
         workers = ", ".join(map(str, found["silent_shards"]))
-        cause = f"worker {workers} is down, busy or from an older release"
+        cause = f"worker {workers} is down or busy"
         print(f"shmcache: {cause}: its large collections count as (others)", file=sys.stderr)
 
 

@@ -158,7 +158,7 @@ class Screen:
 
     def _functions(self, view: Row, width: int) -> list[Line]:
         rows = [("FUNCTIONS", "~HITS", "LOADS", "WAITS", "MEAN LOAD", "~SAVED")]
-        for row in view.get("functions", ()):
+        for row in view["functions"]:
             counts = (_count(row[name]) for name in ("hits", "loads", "waits"))
             rows.append((row["shown"], *counts, _duration(row["mean_load_s"]), _duration(row["saved_s"])))  # type: ignore[arg-type]
         name_cells = max(12, min(width, 120) - 52)
@@ -235,7 +235,7 @@ def _summary(view: Row) -> list[Line]:
         idle = " by the primary"
     clients = [f"{count:,} {kind}" for kind in ("local", "tcp", "RESP") if (count := total[f"{kind.lower()}_clients"]) is not None]
     texts.append(f"evicted {_count(total['evicted_per_s'])}/s{idle}" + (f"   clients {', '.join(clients)}" if clients else ""))
-    if total.get("cross_per_s") and total["commands_per_s"]:
+    if total["cross_per_s"] and total["commands_per_s"]:
         share = _percent(min(1, total["cross_per_s"] / total["commands_per_s"]))
         texts.append(f"cross-shard {share} % of commands; a {{hash tag}} keeps keys in one shard")
     if disk:

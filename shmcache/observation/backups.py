@@ -8,7 +8,7 @@ from ..protocol.shown import shown
 
 
 def backup_troubles(keeper: Mapping[str, Any]) -> Iterator[str]:
-    """`keeper`: its status, which may be an earlier release's."""
+    """`keeper`: its status, or the part of it that a router's overview has."""
     aof, archive = keeper.get("aof") or {}, keeper.get("archive") or {}
     if aof.get("has_gap"):
         yield "the append-only file has a gap: new writes are not durable until a snapshot has finished"

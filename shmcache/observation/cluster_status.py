@@ -105,8 +105,8 @@ def move_progress(status: Status, relay: Mapping[str, Any] | None) -> float | No
 
 
 def eligible_count(status: Status) -> int:
-    """The set's nodes without its read replicas. A router of an earlier release names none."""
-    return len(status["nodes"]) - len(status.get("read_replicas", ()))
+    """The set's nodes without its read replicas."""
+    return len(status["nodes"]) - len(status["read_replicas"])
 
 
 def _printable(fields: dict[str, Any]) -> dict[str, Any]:

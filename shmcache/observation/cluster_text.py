@@ -93,8 +93,7 @@ def _role_troubles(status: Status) -> Iterator[Trouble]:
     elif not status["hears_primary"]:
         silence = span_text(status["primary_silent_s"])
         yield Trouble("no_primary", f"no primary: node {status['primary']} has been silent for {silence}")
-    # A router of an earlier release has no such field.
-    if error := status.get("write_error"):
+    if error := status["write_error"]:
         if status["role"] == "primary":
             yield Trouble("no_writes", f"writes fail: {error}")
         else:

@@ -150,7 +150,7 @@ class Curve:
         if is_sparse and self._increase("evicted"):
             return "the sample has too few keys"
         if misses / 2 - sum(model.real_misses for model in models) > _ERROR_MAX * reads:
-            return "most misses are not in the sample: they are on a few keys, or from clients of an older release"
+            return "most misses are not in the sample: they are on a few keys"
         if error > _ERROR_MAX:
             return (
                 f"an LRU model is {error * 100:.1f} points off the measured hit ratio "

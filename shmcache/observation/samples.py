@@ -30,6 +30,6 @@ def await_sampling(instance: str, poll: Callable[[], list[int]], timeout: float)
         if time.monotonic() > until:
             raise Unavailable(
                 f"shard {silent[0]} of instance {instance!r} does not sample accesses: its worker is "
-                "stopped, hangs or runs an older release, or /dev/shm is full"
+                "stopped or hangs, or /dev/shm is full"
             )
         time.sleep(SAMPLES_POLL_S)

@@ -7,9 +7,9 @@ from typing import Any
 def total_memory_bytes(shards: Iterable[Mapping[str, Any]]) -> int:
     """The sum of the shares, which is exact also while memory moves.
 
-    In a region's header, and in `stats` of an earlier release, `memory_bytes` is the share.
+    In a region's header, `memory_bytes` is the share.
     """
-    return sum(shard.get("share_bytes", shard.get("memory_bytes", 0)) for shard in shards)
+    return sum(shard.get("share_bytes", shard["memory_bytes"]) for shard in shards)
 
 
 def nominal_bytes(header: Mapping[str, Any]) -> int:

@@ -129,7 +129,7 @@ class _Shard:
         self.endpoint = "" if self.is_silent else record.endpoints[0]
 
     def _ask(self, call: str, **arguments: Any) -> Any:
-        """None if the worker is down, hangs, is starting or is of an older release. It is not asked again then."""
+        """None if the worker is down, hangs or is starting. It is not asked again then."""
         answer = None
         if not self.is_silent:
             with suppress(ShmcacheError):

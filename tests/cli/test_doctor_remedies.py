@@ -19,6 +19,7 @@ from shmcache.config import load
 from tests.support import preloaded
 from tests.support.instance import running_instance
 
+RELAY = {"conflicts": [], "role_error": "", "paused": False}
 KEEPER = {"data_dir": "/d", "last_snapshot": None, "aof": None, "snapshots": [1, 2], "snapshot_overdue": True, "last_error": ""}
 PROCESS = own.Process("hub", 2, 100, 100, "1", True)
 FINDINGS = [
@@ -45,13 +46,13 @@ FINDINGS = [
     own.check_cross_shard("x", 64, 10**6, 10**6),
     own.check_releases("x", [PROCESS, PROCESS]),
     own.check_heartbeats("x", [99]),
-    *(own.check_free_memory("x", [(reason, 0, 0)]) for reason in ("older reader", "no barrier")),
+    *(own.check_free_memory("x", [(reason, 0, 0)]) for reason in ("unlocked reader", "no barrier")),
     own.check_disk("x", KEEPER, 0, 1),
     *(own.check_file_system("x", "/it's", kind) for kind in ("tmpfs", "nfs", "overlay")),
     *(own.check_sync("x", "/d", "always", [ms]) for ms in (50, 5000)),
     own.check_snapshot("x", KEEPER),
-    own.check_replication("x", {"paused": True}),
-    own.check_replication("x", {"links": [], "replicas": [{"name": "r", "connected": False, "silent_ms": 9000}]}),
+    own.check_replication("x", RELAY | {"paused": True}),
+    own.check_replication("x", RELAY | {"links": [], "replicas": [{"name": "r", "connected": False, "silent_ms": 9000}]}),
 ]
 
 

@@ -13,10 +13,8 @@ import shmcache
 from shmcache.observation.functions import read_functions
 from shmcache.protocol.shm.names import caches_name
 from shmcache.protocol.shm.regions import opened
-from shmcache.server.common.gather import Gatherer
-from shmcache.server.metrics.families import collect
 from tests.metrics.test_endpoint import scrape
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import running_instance
 
 USER = "ann@example.com"
 KEYS = (USER, f"profile:{USER}", f"a.b({USER})", f"{USER}(1)", f"{USER}(*)")
@@ -101,13 +99,6 @@ def test_rows_of_earlier_clients_are_ignored_and_make_room(instance):
             cache.client.execute_command("CACHECOUNT", key, 1, 1, 1, 1, 1, 0)
         cache.get_or_compute(USER, profile)
     assert functions(instance) == {"profile(*)": 1}
-
-
-def test_rows_that_an_earlier_worker_reports_are_not_exported(instance):
-    with contextlib.closing(Gatherer(instance.name, "", 0)) as gatherer:
-        figures = wait_until(lambda: (found := gatherer.figures()).shards and found)
-    figures.shards[0]["functions"] = [{"name": f"{USER}(*)", "hits": 1, "loads": 1}]
-    assert USER not in str(collect(figures, ""))
 
 
 def test_only_idle_rows_make_room(instance):

@@ -49,16 +49,14 @@ def test_rates_are_of_the_time_between_the_readings():
     assert not found["warnings"]
 
 
-def test_older_workers_give_unknown_figures_not_wrong_ones():
-    """They have no busy time, and their counters begin at 0 after a restart."""
-    old, new = shard(commands=100, local_hits=500), shard(commands=1, local_hits=900)
-    del old["busy_ns"], new["busy_ns"]
+def test_counters_that_start_again_give_unknown_rates_not_wrong_ones():
+    old, new = shard(commands=100, local_hits=500, busy_ns=9), shard(commands=1, local_hits=900)
     total = view(reading(0, [old]), reading(1, [new]))["total"]
     assert (total["ops_per_s"], total["busy"], total["hit_ratio"]) == (None, None, None)
 
 
 def test_warnings_come_gravest_first():
-    relay = {"links": [{"upstream": "a", "state": "down"}], "replicas": [replica("b", 4200), replica("c", 0, False), replica("d", 9)]}
+    relay = {"paused": False, "links": [{"upstream": "a", "state": "down", "lag_ms": None}], "replicas": [replica("b", 4200), replica("c", 0, False), replica("d", 9)]}
     shards = [shard(busy_ns=98e7), None, shard(policy="noeviction", used_bytes=99)]
     after = reading(1, shards, relay=relay, aof="full", keeper={"snapshot_overdue": True})
     after = replace(after, restarts={("hub", ""): after.figures.time - 5, ("router", ""): after.figures.time - 61})
@@ -79,7 +77,7 @@ def crowded(second: int, chance: random.Random) -> dict[str, Any]:
     """More of everything than fits, and all of it changes. Shard 63 is down, shard 62 the busiest."""
     shards = [shard(**{name: chance.randrange(10**7) for name in COUNTERS}) for _ in range(62)]
     names = [chance.choice([HOSTILE, "日本語".encode() * 30, b"", b"k" * 5000, b"user:%d" % second]) for _ in range(20)]
-    relay = {"links": [], "replicas": [replica(name.decode(errors="replace"), chance.randrange(2500)) for name in names]}
+    relay = {"paused": False, "links": [], "replicas": [replica(name.decode(errors="replace"), chance.randrange(2500)) for name in names]}
     after = replace(
         reading(second, [*shards, shard(busy_ns=1e9), None], relay=relay, aof="good"),
         hot_keys=[{"name": name, "share": chance.random(), "ops_per_s": chance.random() * 1e7} for name in names],

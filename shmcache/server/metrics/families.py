@@ -344,9 +344,7 @@ def _scopes(figures: Figures) -> Iterator[tuple[str, dict[str, str], dict[str, A
     for number, found in figures.shards.items():
         yield "shard", {"shard": str(number)}, found
     for row in functions_in(figures.shards.values()):
-        # The rows of a worker of 0.3.0 lack this field, and may be named after keys.
-        if "idle_s" in row:
-            yield "function", {"function": row["name"]}, row
+        yield "function", {"function": row["name"]}, row
     if figures.router:
         yield "router", {}, figures.router
     if figures.hub:

@@ -107,8 +107,8 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
     seconds = after.figures.clock - before.figures.clock
 
     def rate(*names: str) -> float | None:
-        """Workers of older releases lack some counters, and start the others at 0."""
-        if seconds <= 0 or any(name not in old or name not in new or new[name] < old[name] for name in names):
+        """None if the worker did not answer, or if a counter has fallen, as it does with new regions."""
+        if seconds <= 0 or not old or not new or any(new[name] < old[name] for name in names):
             return None
         return round(float(sum(new[name] - old[name] for name in names)) / seconds, 1)
 
@@ -144,7 +144,7 @@ def _cluster(status: Row, figures: Figures) -> Row:
     latest = {name: event | {"text": cluster_text.event_text(event)} for name in ("last_failover", "last_loss") if (event := status[name])}
     found["move_progress"] = move_progress(status, figures.relay)
     found["moves_text"] = cluster_text.moves_text(found)
-    return found | latest | {"fenced_writes": _sum([shard.get("fenced_writes") for shard in figures.shards.values()])}
+    return found | latest | {"fenced_writes": _sum([shard["fenced_writes"] for shard in figures.shards.values()])}
 
 
 def _replication(relay: Row, cluster: Row | None) -> Iterator[Row]:
@@ -156,7 +156,7 @@ def _replication(relay: Row, cluster: Row | None) -> Iterator[Row]:
             "kind": kind,
             "name": shown(name, VIEW_NAME_CELLS_MAX),
             "state": state,
-            "lag_s": None if peer.get("lag_ms") is None else peer["lag_ms"] / 1000,
+            "lag_s": None if peer["lag_ms"] is None else peer["lag_ms"] / 1000,
             "lag_records": peer.get("lag_records"),
         }
 
@@ -189,7 +189,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     if disk and disk["aof"] in ("full", "failed"):
         yield f"writes do not reach the disk (aof {disk['aof']}){cause}"
     yield from backup_troubles(figures.keeper or {})
-    if figures.relay and figures.relay.get("paused"):
+    if figures.relay and figures.relay["paused"]:
         yield f"writes wait for a {'planned failover' if figures.cluster else 'switchover'}"
     for who, when in reading.restarts.items():
         if 0 <= figures.time - when < _RESTART_SHOWN_S:
@@ -202,10 +202,10 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
             yield f"{subject} is {peer['lag_s']:.1f} s behind"
     if disk and disk["snapshot_overdue"]:
         yield f"a snapshot is overdue{cause}"
-    pool = sum(shard.get("pool_bytes", 0) for shard in figures.shards.values())
+    pool = sum(shard["pool_bytes"] for shard in figures.shards.values())
     for number, shard in figures.shards.items():
-        drawable = pool - shard.get("pool_bytes", 0)
-        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * (shard["memory_bytes"] + drawable):
+        drawable = pool - shard["pool_bytes"]
+        if shard["policy"] == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * (shard["memory_bytes"] + drawable):
             yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:
         if (shard["busy"] or 0) >= BUSY_WARNING:

@@ -254,7 +254,7 @@ function drawCluster({ cluster }) {
     ...(cluster.moves ? [["Slot moves", cluster.moves_text]] : []),
     ["This node", flagged(cluster.role in ROLES, `${cluster.node}, ${ROLES[cluster.role] ?? cluster.role}`)],
     ["Primary", flagged(!cluster.primary, cluster.primary ?? "none")],
-    ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length - (cluster.read_replicas?.length ?? 0) > 1, cluster.standby ?? "none")],
+    ["Standby", flagged(!cluster.standby && Object.keys(cluster.nodes).length - cluster.read_replicas.length > 1, cluster.standby ?? "none")],
     ...(cluster.role === "primary" ? [["Lease", flagged(!cluster.has_lease, lease)]] : []),
     ...(known(cluster.primary_silent_s) ? [["Primary heard", flagged(!cluster.hears_primary, ago(cluster.primary_silent_s))]] : []),
     ["etcd answered", flagged(!cluster.has_etcd, ago(cluster.etcd_silent_s))],
@@ -281,7 +281,7 @@ function drawTraffic(now) {
     ["Refaults/s", (row) => count(row.refaults_per_s), "wide"],
     ["Released", (row) => size(row.released_bytes), "wide"],
   ]));
-  fill("functions", table(now.functions ?? [], "No memoized function or get_or_compute has loaded a value.", [
+  fill("functions", table(now.functions, "No memoized function or get_or_compute has loaded a value.", [
     ["Function", (row) => row.shown, "name"],
     ["Hits", (row) => count(row.hits)],
     ["Loads", (row) => count(row.loads)],
