@@ -81,6 +81,13 @@ def test_top_refuses_it_over_tcp(older):
     assert done.returncode and b"too old" in done.stderr
 
 
+def test_local_monitoring_names_the_remedy(older):
+    for command in (["doctor"], ["stats"], ["top", "--once"]):
+        done = words.shmcache(*command, older.name)
+        text = b" ".join((done.stdout + done.stderr).split())
+        assert done.returncode and b"too old" in text and b"full restart" in text and b"Traceback" not in text
+
+
 def test_a_rolling_restart_replaces_no_process_and_status_names_the_remedy(older):
     before = older.child_pids()
     done = words.shmcache("restart", "--rolling", older.name)

@@ -25,7 +25,6 @@ from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.names import region_name
 from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
-from ...protocol.wire.control import Call, Caller
 from .paths import figures_path, ipc_endpoint, socket_folder
 
 _PARTS: Final = ("worker", "router", "hub", "relay", "agent", "keeper", "gateway")
@@ -90,6 +89,9 @@ class Gatherer:
     def __init__(self, instance: str, folder: str, gateways: int | None) -> None:
         """`folder`: of the sockets; empty: where the router has its own. `gateways`: how many there are; None: find their sockets.
         Raises InstanceNotFound, LayoutMismatch, Unavailable."""
+        # Gateways import this module, and do not load ZeroMQ.
+        from ...protocol.wire.control import Caller
+
         self._instance, self._gateways, self._finds_gateways = instance, gateways or 0, gateways is None
         self._directory = Directory.open(instance)
         self._folder = folder or str(socket_folder(self._directory.snapshot()))
@@ -191,6 +193,8 @@ class Gatherer:
 
     def _ask(self, calls: dict[Process, tuple[str, str, dict[str, Any]]], until: float) -> dict[Process, Any]:
         """All at once; those that have answered by then."""
+        from ...protocol.wire.control import Call
+
         results = self._caller.call_all({who: Call(*call) for who, call in calls.items()}, until - time.monotonic())
         return {who: result for who, result in results.items() if isinstance(result, dict | list)}
 
