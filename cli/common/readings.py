@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from shmcache.observation.figures import Figures
+from shmcache.observation.view import Reading, Row
 from shmcache.protocol.wire.topology import check_topology
-from shmcache.server.metrics.view import Reading, Row
 
 from .connection import ControlChannel
 from .sets import Primary, Sets

@@ -6,9 +6,9 @@ from functools import partial
 
 from shmcache.errors import CacheTimeout, InstanceNotFound, Unavailable
 from shmcache.observation.functions import functions_in
+from shmcache.observation.view import Reading, Row, view
 from shmcache.protocol.releases import check_instance
 from shmcache.protocol.shm.directory import Directory
-from shmcache.server.metrics.view import Reading, Row, view
 
 from ..common.connection import ControlChannel, Target, check_running, hub_address
 from ..common.readings import read_overview, read_primary, with_set_readings

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from shmcache.observation.view import Row, hit_ratio, view
 from shmcache.protocol.shown import shown
-from shmcache.server.metrics.view import Row, hit_ratio, view
 
 from ..common.readings import SetReadings, read_primary, with_set_readings
 from ..common.sets import Sets

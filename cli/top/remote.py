@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 from shmcache.errors import CacheTimeout, ProtocolError, ResponseError, Unavailable
-from shmcache.server.metrics.view import Reading
+from shmcache.observation.view import Reading
 
 from ..common.connection import ControlChannel, Target
 from ..common.readings import read_overview

@@ -9,9 +9,9 @@ from rich.cells import cell_len, set_cell_size
 
 from shmcache.observation import cluster_text
 from shmcache.observation.functions import short_call
+from shmcache.observation.view import BUSY_WARNING, Row
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
-from shmcache.server.metrics.view import BUSY_WARNING, Row
 
 _ORDERS: Final = {"shard": "shard", "busy": "busy", "ops/s": "ops_per_s", "memory": "used_bytes", "evictions": "evicted_per_s"}
 _TREND_CELLS: Final = 20

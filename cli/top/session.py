@@ -10,7 +10,7 @@ from threading import Event, Thread
 from typing import Final
 
 from shmcache.errors import ShmcacheError
-from shmcache.server.metrics.view import Row
+from shmcache.observation.view import Row
 
 from .screen import Screen
 from .terminal import Terminal

@@ -15,11 +15,11 @@ from shmcache.observation.cluster_status import move_progress, status_of
 from shmcache.observation.cluster_text import event_text, report, troubles
 from shmcache.observation.events import decide_events
 from shmcache.observation.figures import Figures
+from shmcache.observation.view import view
 from shmcache.protocol.shm.cluster import FOREVER_US, Memory, Word
 from shmcache.protocol.wire.membership import ALONE, NO_STANDBY, NodeRecord, Orders, RelayReport, SetState
 from shmcache.protocol.wire.moves import Move, Moves
 from shmcache.protocol.wire.slot_owners import SlotOwners
-from shmcache.server.metrics.view import view
 from tests.metrics.test_view import reading, shard
 
 NOW_US, NOW_S, SECOND = 10**9, 1_800_000_000, 10**6

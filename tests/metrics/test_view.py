@@ -15,8 +15,8 @@ from shmcache.cli.stats import table
 from shmcache.cli.top.screen import Screen
 from shmcache.cli.top.terminal import Painter
 from shmcache.observation.figures import Figures
+from shmcache.observation.view import Reading, view
 from shmcache.server.metrics.exposition import Exposition
-from shmcache.server.metrics.view import Reading, view
 from tests.support.traffic import HOSTILE
 
 COUNTERS = ("commands", "local_hits", "local_misses", "hits", "misses", "evicted", "busy_ns")

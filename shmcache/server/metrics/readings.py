@@ -11,11 +11,11 @@ from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import VIEW_ROWS_MAX
 from ...observation.figures import Process
 from ...observation.hot_keys import HotKeys
+from ...observation.view import Reading, Row, view
 from ...protocol.releases import check_instance
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.presence import count_clients, is_running
 from ..common.gather import Gatherer
-from .view import Reading, Row, view
 
 _POLL_S: Final = 1.0
 """A request for samples holds for 2 s, and their ring for 16 s."""

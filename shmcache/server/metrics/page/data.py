@@ -19,10 +19,10 @@ from ....limits import (
 )
 from ....observation.history import read_history
 from ....observation.survey import survey
+from ....observation.view import Row, named
 from ....protocol.shown import shown
 from ...common.gather import Gatherer
 from ..readings import LocalSource, views
-from ..view import Row, named
 from .forecast import curves
 
 _PLOTTED: Final = ("time", "ops_per_s", "hit_ratio", "busy", "used_bytes", "memory_bytes", "evicted_per_s", "keys")

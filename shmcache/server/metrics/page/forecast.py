@@ -6,7 +6,7 @@ from threading import Event
 
 from ....limits import PAGE_CURVE_S_MAX, PAGE_CURVE_S_MIN, SAMPLES_POLL_S
 from ....observation.curve import Curve
-from ..view import Row
+from ....observation.view import Row
 
 
 def curves(instance: str, stop: Event) -> Iterator[Row]:

@@ -1,17 +1,17 @@
-"""The view: all that `shmcache top` and the page show, made from two readings by one pure function. It is ready for JSON."""
+"""The view: all that `shmcache top` and the page show, and the rates of `stats`, made from two readings by one pure function. It is ready for JSON."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX, VIEW_WARNING_CELLS_MAX
-from ...observation import cluster_text
-from ...observation.backups import backup_troubles
-from ...observation.cluster_status import move_progress
-from ...observation.figures import Figures, Process
-from ...observation.functions import described_command, described_key, functions_in
-from ...observation.shares import nominal_bytes, total_memory_bytes
-from ...protocol.shown import shown
+from ..limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX, VIEW_WARNING_CELLS_MAX
+from ..protocol.shown import shown
+from . import cluster_text
+from .backups import backup_troubles
+from .cluster_status import move_progress
+from .figures import Figures, Process
+from .functions import described_command, described_key, functions_in
+from .shares import nominal_bytes, total_memory_bytes
 
 Row = dict[str, Any]
 
