@@ -8,7 +8,7 @@ import pytest
 from shmcache import Client
 from shmcache.cli.replication import relay_call
 from shmcache.errors import OutOfMemory
-from shmcache.observation.vitals import read_vitals
+from shmcache.server.common.gather import read_regions
 from tests.replication.pairs import replica
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
 from tests.support.release_fixture import FULL_MEMBERS as MEMBERS
@@ -49,7 +49,7 @@ def assert_complete(instance: RunningInstance) -> None:
 
 def assert_returns_to_its_limit(instance: RunningInstance) -> None:
     def limits_bytes():
-        shards = read_vitals(instance.name, instance.options["workers"]).shards
+        shards = read_regions(instance.name, instance.options["workers"]).headers.values()
         return sum(shard["limit_bytes"] for shard in shards)
 
     # After a warm start or a promotion, the limits exceed --memory until the supervisor's next look.
