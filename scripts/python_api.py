@@ -1,6 +1,7 @@
 """Print docs/reference/python-api.md from the signatures and docstrings of the public API."""
 
 import ast
+import importlib.util
 import inspect
 import re
 import typing
@@ -115,7 +116,7 @@ def command_table(group: type) -> str:
 
 def backend_entry(module: str, name: str) -> str:
     """Read from the source, so that the frameworks need not be installed."""
-    tree = ast.parse(Path(shmcache.__file__).with_name(f"{module}.py").read_text())
+    tree = ast.parse(Path(importlib.util.find_spec(f"shmcache.{module}").origin).read_text())
     (kind,) = (node for node in tree.body if isinstance(node, ast.ClassDef) and node.name == name)
     return entry(f"### shmcache.{module}.{name}", "", ast.get_docstring(kind))
 

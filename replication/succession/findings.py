@@ -26,7 +26,7 @@ class Conflicts:
         self._found[instance] = reason, now + CONFLICT_LIFE_S
 
     def check_release(self, instance: str, release: int, server: str) -> None:
-        """A server of too distant a release is a conflict, because it may take writes. Raises ReleaseMismatch."""
+        """A refused server is a conflict, because it may take writes. Raises ReleaseMismatch."""
         try:
             check_release(release, server)
         except ReleaseMismatch as error:

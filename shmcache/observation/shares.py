@@ -9,7 +9,7 @@ def total_memory_bytes(shards: Iterable[Mapping[str, Any]]) -> int:
 
     In a region's header, `memory_bytes` is the share.
     """
-    return sum(shard.get("share_bytes", shard["memory_bytes"]) for shard in shards)
+    return sum(shard["share_bytes" if "share_bytes" in shard else "memory_bytes"] for shard in shards)
 
 
 def nominal_bytes(header: Mapping[str, Any]) -> int:

@@ -187,8 +187,8 @@ def test_a_watched_transaction_without_a_reply_is_not_reported_as_a_conflict():
 
 
 def test_readonly_is_retried_only_if_a_replica_said_it():
-    results = [[ReadOnly("READONLY", "this instance is a replica: write to its primary")], [1]]
-    results.append([ReadOnly("READONLY", "a script's own error")])
+    refusal = msgpack.unpackb(encode_error("READONLY", "this is a replica", {"reason": "replica"}))
+    results = [[refusal], [1], [ReadOnly("READONLY", "a script's own error")]]
     network = Network(lambda *_: results.pop(0))
     assert network.command("INCR", "a") == 1
     with pytest.raises(ReadOnly):

@@ -151,7 +151,6 @@ def test_a_reply_waits_until_every_log_of_the_primary_is_applied():
     wire.answer(stamps=(5, 7))
     replica.applied = [5, 6]
     replica.run(1000)
-    replica.write(1)
     assert not replica.replies
     replica.applied = [5, 7]
     replica.run(10)

@@ -160,8 +160,7 @@ def test_sources_without_an_engine_say_what_to_do(tmp_path: Path):
     """A fresh checkout, and no installed package."""
     folder = tmp_path / "shmcache"
     (folder / "engine").mkdir(parents=True)
-    (folder / "compat").mkdir()
-    for name in ("__init__.py", "_checkout.py", "_engine.py", "errors.py", "compat/error_texts.py"):
+    for name in ("__init__.py", "_checkout.py", "_engine.py", "errors.py"):
         (folder / name).write_bytes((ROOT / "shmcache" / name).read_bytes())
     done = subprocess.run([sys.executable, "-S", "-c", "import shmcache._engine"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "scripts/setup" in done.stderr

@@ -9,7 +9,6 @@ import shmcache
 from shmcache._engine import decode_records, key_slot
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_LAG_BYTES_MAX, MOVE_QUEUE_BYTES_MAX
-from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import Orders, SetState
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
@@ -34,7 +33,7 @@ class Receiver:
 
     def __init__(self, instance):
         self.logs, slots = OwnLogs(instance.snapshot()), bitmap_of(MOVING)
-        self.copy = SlotCopy(self.logs, CopyPool(new_context()), 0, slots, RELEASE)
+        self.copy = SlotCopy(self.logs, CopyPool(new_context()), 0, slots)
         self.data, self.slices = {}, []
 
     def take(self):

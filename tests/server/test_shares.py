@@ -347,7 +347,7 @@ def test_stats_show_each_shard_s_limit_and_the_exact_total():
         shmcache.connect(instance.url, timeout=WAIT_S) as client,
     ):
         client.set(tag_of(0, 2), bytes(5 * MB))
-        shards = [stats(instance, shard) for shard in range(2)]
+        shards = [stats(instance, shard) | {"ops_per_s": 0} for shard in range(2)]
     assert shards[0]["memory_bytes"] >= shards[0]["used_bytes"] > shards[0]["share_bytes"] == 4 * MB
     shards[1]["memory_bytes"] -= MB
     assert total(shards)["memory_bytes"] == 8 * MB

@@ -72,7 +72,7 @@ class Peers(Deployment):
 
     def serves(self, name):
         node = self.nodes.get(name)
-        return node and node.is_ready and not any(one.refuse(0, 0, {}) for one in node.workers)
+        return node and node.is_ready and not any(one.refuse(0, {}) for one in node.workers)
 
     def command(self, name, *words):
         node = self.nodes[name]
@@ -279,7 +279,7 @@ class Operator:
         world.run(400)
         self.outage(name)
         world.start(name)
-        world.wait(lambda: not any(one.refuse(0, 0, {}) for one in world.nodes[name].workers), 60_000)
+        world.wait(lambda: not any(one.refuse(0, {}) for one in world.nodes[name].workers), 60_000)
         if world.command(name, "INCR", "counter") != 42 and not world.is_full:
             world.oracle.find("returning: it writes before it has caught up", name)
 

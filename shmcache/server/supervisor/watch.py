@@ -26,6 +26,7 @@ from ...protocol.shm.progress import read_progress
 from ...protocol.wire.lines import line_endpoint
 from ..common import exit_codes
 from ..common.role import SIGNALS, raise_descriptor_limit
+from ..common.settings import WorkerSettings
 from ..common.systemd import extend_timeout
 from ..common.thread_state import read_main_thread
 from ..layouts import check_installed
@@ -438,7 +439,7 @@ class Supervisor:
             shard = self._workers.index(child)
             # From here on the region is formatted, and holds the options in force with their live changes.
             child.change(create=False, apply_options=False)
-            if child.settings.moves_memory:
+            if isinstance(child.settings, WorkerSettings) and child.settings.moves_memory:
                 self._balancer.note_ready(shard)
             endpoint = child.settings.endpoints[0]
             self._keys[shard] = report["recovery"].get("keys", 0)
