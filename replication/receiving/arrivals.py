@@ -46,6 +46,7 @@ class Arrivals:
     def follow(self, welcome: Welcome, source: Positions) -> None:
         self.forget()
         self._source, self.is_chained = source, welcome.role == "replica"
+        self._region.store(Word.UPSTREAM_COORDINATES, 1)
         self._region.store(Word.UPSTREAM_IS_SPREAD, int(welcome.is_spread))
         # Of the primary, for writes are split by its shards: a replica will say how many these are.
         self._region.store(Word.UPSTREAM_SHARDS, 0 if self.is_chained else welcome.shards)

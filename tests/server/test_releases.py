@@ -1,6 +1,7 @@
 """The refusal of too old or too new a server, on real processes that report another release."""
 
 import json
+import struct
 
 import pytest
 
@@ -8,6 +9,9 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import LayoutMismatch, ReleaseMismatch
 from shmcache.protocol.releases import RELEASE, check_supervisor
+from shmcache.protocol.shm.directory import new_snapshot, pack_body
+from shmcache.protocol.shm.slot_table import SlotTable
+from shmcache.protocol.wire.topology import topology
 from tests.replication.pairs import primary, status
 from tests.support import words
 from tests.support.instance import instance_folder, wait_until
@@ -52,6 +56,14 @@ def test_a_process_refuses_the_supervisor_of_any_other_release():
     for release in (RELEASE - 1, RELEASE + 1):
         with pytest.raises(ReleaseMismatch, match="shmcache stop main"):
             check_supervisor("main", release)
+
+
+def test_clients_of_0_2_0_are_told_not_to_split_commands():
+    """They cannot be refused, and would otherwise return torn results."""
+    snapshot = new_snapshot("any", 2, 1)
+    answer = topology(snapshot, SlotTable(3))
+    assert [answer[name] for name in ("reaches", "sweeps", "joins", "write_coordinates")] == [True] * 4
+    assert struct.unpack_from("<3I", pack_body(snapshot), 33888 + 512 + 480) == (1, 1, 1)
 
 
 def test_a_client_with_an_epoch_and_no_session_is_refused(older):

@@ -41,7 +41,7 @@ any release can retire what another one left behind.
     24     8     largest request that the owner takes, in bytes; 0 = not said
     32     192   names of the data, hints and log regions, 64 each
     224    256   2 endpoints of 128
-    480    12    zero
+    480    12    three words of 1, without which clients of 0.2.0 would split cross-shard commands
     492    4     release number (releases.py); 0 = not said
     496    16    zero
 
@@ -116,7 +116,7 @@ _PROGRESS_AT: Final = 56
 _OFFSET_BIAS: Final = 1 << 63
 _LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
-_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}s12xI16x")
+_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sIIII16x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
 _INVERTED: Final = 0xFFFFFFFF
@@ -260,6 +260,7 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
                 record.hints_name.encode(),
                 record.log_name.encode(),
                 _pack_endpoints(record.endpoints, SHARD_ENDPOINTS_MAX),
+                *(1, 1, 1),
                 record.release,
             )
         )
@@ -301,7 +302,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
     hub_at = _BODY.size + shards * _SHARD.size
     hub_pid, hub_count, hub_generation, hub_endpoints = _HUB.unpack_from(data, hub_at)
     for at in range(_BODY.size, hub_at, _SHARD.size):
-        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, release = _SHARD.unpack_from(data, at)
+        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, *_, release = _SHARD.unpack_from(data, at)
         records.append(
             ShardRecord(
                 shard=shard,

@@ -87,7 +87,9 @@ class Word(IntEnum):
     A node of a cluster that has lost some of its shards sets it, too."""
     STANDBY_ROWS = ACKS_LAYOUT["STANDBY_ROWS"]
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
-    # Earlier releases may have left values in words 12 and 13.
+    UPSTREAM_COORDINATES = 12
+    """1, without which clients of 0.2.0 would split forwarded cross-shard commands. Stored before UPSTREAM_SHARDS."""
+    # Earlier releases may have left a value in word 13.
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
     FULL_SYNCS = ACKS_LAYOUT["FULL_SYNCS"]

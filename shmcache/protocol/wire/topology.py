@@ -26,7 +26,7 @@ def topology(snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, i
     def written(table: SlotTable) -> Ranges | int:
         return table.shards if is_compact and table.is_spread else slot_ranges(table.packed)
 
-    forwarded = {"write_slots": written(primary)} if primary and primary.shards else {}
+    forwarded = {"write_slots": written(primary), "write_coordinates": True} if primary and primary.shards else {}
     return forwarded | {
         "instance": snapshot.instance,
         "epoch": snapshot.epoch,
@@ -37,6 +37,8 @@ def topology(snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, i
         "clock_us": now_us(),
         "message_bytes": snapshot.shards[0].message_bytes,
         "release": snapshot.release,
+        # Without these and `write_coordinates`, clients of 0.2.0 would split cross-shard commands.
+        **dict.fromkeys(("reaches", "sweeps", "joins"), True),
     }
 
 
