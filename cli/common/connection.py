@@ -212,7 +212,7 @@ class ControlChannel:
 
         self._caller = Caller(self._prepare, is_interactive=True)
         self._url = url
-        self._timeout = timeout
+        self.timeout = timeout
 
     def call(self, endpoint: str, name: str, arguments: dict[str, Any] | None = None, slot: int = 0, timeout: float | None = None) -> Any:
         """Result of one control call. Raises Unavailable, NotAuthorized, CacheTimeout, ResponseError, ProtocolError."""
@@ -221,7 +221,7 @@ class ControlChannel:
 
         # A socket's file name begins with the name of its instance.
         lead_us = clock_lead_of(endpoint.rpartition("/")[2].partition(".")[0]).monotonic_us if endpoint.startswith("ipc://") else 0
-        return self._caller.call(Call(endpoint, name, arguments or {}, slot, lead_us), timeout or self._timeout)
+        return self._caller.call(Call(endpoint, name, arguments or {}, slot, lead_us), timeout or self.timeout)
 
     def _prepare(self, socket: Any, endpoint: str) -> None:
         if endpoint.startswith("tcp://"):

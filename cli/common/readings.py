@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from shmcache.limits import METRICS_ANSWERS_S_MAX
 from shmcache.observation.figures import Figures
 from shmcache.observation.view import Reading, Row
 from shmcache.protocol.wire.topology import check_topology
@@ -14,7 +15,8 @@ from .sets import Primary, Sets
 def read_overview(channel: ControlChannel, endpoint: str, topology: dict[str, Any]) -> Reading:
     """The figures that a router has collected. `topology` is its reply. Raises ShmcacheError."""
     check_topology(topology, endpoint)
-    found = channel.call(endpoint, "overview")
+    # The router first waits for its hung processes.
+    found = channel.call(endpoint, "overview", timeout=channel.timeout + METRICS_ANSWERS_S_MAX)
     processes = {(part, number): process for part, number, process in found["processes"]}
     figures = Figures(
         instance=topology["instance"],

@@ -32,7 +32,9 @@ def test_stats_waits_for_a_worker_until_its_timeout(capsys, way):
     """It prints no total that lacks a shard. A router gives up on a worker after a second."""
     with running_instance(workers=2) as instance, hung(pid := instance.worker_pid(1)):
         url = getattr(instance, way)
-        refused(in_process(capsys, "stats", url, "--timeout", 1.5), "did not answer within 1.5 s", code=2)
+        refused(
+            in_process(capsys, "stats", url, "--timeout", 1), "worker 1 did not answer within 1 s", code=2
+        )
         waking = threading.Timer(1.5, os.kill, (pid, signal.SIGCONT))
         waking.start()
         done = in_process(capsys, "stats", url, "--timeout", 60, "--json")
@@ -52,4 +54,5 @@ def test_status_and_doctor_name_a_silent_relay_and_keeper(capsys, tmp_path):
         checks = json.loads(in_process(capsys, "doctor", replica.name, "--json").stdout)["checks"]
         warnings = {check["name"] for check in checks if check["level"] == "warn"}
         assert {f"relay of {replica.name}", f"keeper of {replica.name}"} <= warnings
-        assert in_process(capsys, "stats", replica.name).returncode == 0
+        for url in (replica.name, replica.tcp):
+            assert in_process(capsys, "stats", url, "--timeout", 1).returncode == 0
