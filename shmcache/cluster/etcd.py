@@ -15,7 +15,7 @@ import urllib3
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
 from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
 from ..protocol.connections.password_files import password_in, password_warning
-from ..protocol.connections.secret_files import check_private, pem_fault
+from ..protocol.connections.secret_files import check_pem, check_private, pem_fault
 from ..protocol.files import decode_text
 from .etcd_pool import open_pool
 from .settings import EtcdSettings
@@ -394,6 +394,7 @@ def _tls_version(settings: EtcdSettings) -> list[tuple[int, int, int]]:
 
 
 def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
+    check_pem(settings.ca, settings.cert, settings.key)
     try:
         context = ssl.create_default_context(cafile=settings.ca or None)
     except OSError as error:

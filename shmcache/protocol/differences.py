@@ -351,7 +351,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "shortest form. Rules for commands and categories that only Redis 8.8, Valkey 9.1 or modules have "
         "(`+xnack`, `+json.get`) are kept and logged, without effect; other unknown names are rejected. "
         "Valkey's `db=...` and `resetdbs` are kept and logged, and make that user's rules or that selector "
-        "allow nothing; `alldbs` is accepted. `%R` without a pattern is a syntax error.",
+        "allow nothing; `alldbs` is accepted. `%R` without a pattern is a syntax error, and so is Unicode "
+        "white space in a pattern.",
     ),
     (
         "ACL SETUSER, ACL LOAD",

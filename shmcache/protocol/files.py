@@ -15,10 +15,11 @@ def decode_text(data: bytes, name: Path | str, errors: str = "strict") -> str:
 
     Raises ConfigError, which never quotes the text.
     """
-    # UTF-16 without a mark is often valid UTF-8, but it has zero bytes.
+    # UTF-16 without a mark is often valid UTF-8, but it has zero bytes from its start.
+    # A file with binary parts may have them later.
     line = 1 + data.count(b"\n", 0, data.find(0))
     try:
-        if 0 not in data:
+        if 0 not in (data if errors == "strict" else data[:4]):
             return io.TextIOWrapper(io.BytesIO(data), "utf-8-sig", errors).read()
     except UnicodeDecodeError as error:
         line = 1 + error.object.count(b"\n", 0, error.start)

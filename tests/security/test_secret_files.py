@@ -3,6 +3,7 @@
 import contextlib
 import re
 import subprocess
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from shmcache.persistence.encryption import FileCipher, load_cipher
 from shmcache.protocol.connections import curve
 from shmcache.server.common.settings import TlsSettings
 from shmcache.server.gateway.acl.shared import read_users
+from shmcache.server.gateway.acl.users import BadRule, User, check_name
 from shmcache.server.gateway.tls import make_context
 from shmcache.server.supervisor import resp_address
 from shmcache.server.supervisor.security_findings import findings
@@ -102,6 +104,25 @@ def test_pem_files_are_utf_8(saved):
             saved(pem.stdout.encode(encoding))
             with pytest.raises(ConfigError, match=f"{re.escape(path)}.*saved as UTF-8"):
                 load_files()
+        saved((pem.stdout + textwrap.indent(pem.stdout, "  ")).encode())
+        with pytest.raises(ConfigError, match=f"{re.escape(path)} has an indented PEM block"):
+            load_files()
+
+
+def test_an_acl_file_has_any_bytes_but_only_utf_8_passwords(saved):
+    """ACL SAVE writes the first kind of line."""
+    assert [*read_users(Path(saved(b"user ann on ~\xff* +get|a\0b\n")))] == ["ann"]
+    with pytest.raises(ConfigError, match=r"line 1: .*save the file as UTF-8"):
+        read_users(Path(saved("user ann on >pä\n".encode("cp1252"))))
+
+
+@pytest.mark.parametrize("space", [" ", "\x1c", "\x85", "\xa0", "\u3000"], ids=ascii)
+def test_no_acl_rule_has_a_character_at_which_its_file_is_split(space):
+    for rule in ("~a{}+@all", "&a{}b", "+select|0{}+@all"):
+        with pytest.raises(BadRule):
+            User("ann").apply(rule.format(space))
+    with pytest.raises(BadRule):
+        check_name(f"ann{space}nopass")
 
 
 @pytest.mark.parametrize(

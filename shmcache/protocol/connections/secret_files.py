@@ -1,7 +1,9 @@
 """Files that hold a secret: nobody but their owner may use them."""
 
 import os
+import re
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 from ...errors import ConfigError
@@ -20,11 +22,20 @@ def check_private(what: str, path: Path | str, *, opened: int | None = None) -> 
         raise ConfigError(f"{what} {path} has mode {mode:04o}, so other users can access the secret: chmod 600 {path}")
 
 
+def check_pem(*paths: str) -> None:
+    """Raises ConfigError for an indented block, which OpenSSL would silently omit from a bundle or a chain."""
+    for path in filter(os.path.isfile, paths):
+        # The `ssl` module reports an unreadable file.
+        with suppress(OSError):
+            if re.search(rb"^[ \t]+-----BEGIN ", Path(path).read_bytes(), re.MULTILINE):
+                raise ConfigError(f"{path} has an indented PEM block: remove the indentation")
+
+
 def pem_fault(error: OSError) -> str:
     """Why the `ssl` module could not load a file. OpenSSL finds no PEM in text of another encoding."""
     reason = str(getattr(error, "reason", None) or error.strerror or error)
     is_unparsed = "PEM" in reason or "NO_CERTIFICATE" in reason
-    return f"{reason}; PEM files must be saved as UTF-8 with LF or CRLF, unindented" if is_unparsed else reason
+    return f"{reason}; PEM files must be saved as UTF-8 with LF or CRLF" if is_unparsed else reason
 
 
 def read_secret(what: str, path: Path | str, bytes_max: int) -> bytes:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ..._engine import EngineError, TlsContext
 from ...errors import ConfigError
-from ...protocol.connections.secret_files import check_private, pem_fault
+from ...protocol.connections.secret_files import check_pem, check_private, pem_fault
 from ..common.settings import TlsSettings
 
 _FILES: Final = ("cert", "key")
@@ -17,6 +17,7 @@ _LIBRARIES: Final = [getattr(_ssl, "__file__", "libssl.so"), "libssl.so.3", "lib
 
 def make_context(settings: TlsSettings) -> TlsContext:
     """TLS 1.2 or later. With a CA, clients show a certificate that it signed: all of them, or those that want to. Raises ConfigError."""
+    check_pem(settings.cert, settings.key, settings.ca)
     # The `ssl` module tries the files first, because it says what is wrong with them.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _load(context, settings)

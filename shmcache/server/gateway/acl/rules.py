@@ -11,7 +11,8 @@ from ...common.acl.permissions import Permissions
 from . import categories
 from .foreign import is_foreign
 
-_SPACES: Final = frozenset(" \t\n\r\v\f\0")
+_SPACE: Final = re.compile(r"[\s\0]")
+"""An ACL file is split at any Unicode white space, so a rule with one could not be read again."""
 _DATABASES: Final = re.compile(r"db=[0-9]{1,10}(,[0-9]{1,10})*")
 
 
@@ -98,7 +99,7 @@ class Rules(Permissions):
             if not tilde or not letters or set(letters.upper()) - {"R", "W"}:
                 raise BadRule(SYNTAX)
             kind = sum({"R": KEY_READ, "W": KEY_WRITE}[letter] for letter in set(letters.upper()))
-        if _SPACES & set(pattern):
+        if _SPACE.search(pattern):
             raise BadRule(SYNTAX)
         if self.all_keys:
             raise BadRule(
@@ -115,7 +116,7 @@ class Rules(Permissions):
             self.add_pattern(pattern, kind)
 
     def _add_channel(self, pattern: str) -> None:
-        if _SPACES & set(pattern):
+        if _SPACE.search(pattern):
             raise BadRule(SYNTAX)
         if self.all_channels:
             raise BadRule(
@@ -148,7 +149,7 @@ class Rules(Permissions):
         parent = name.upper()
         if categories.with_parts(parent) is None:
             raise BadRule(_UNKNOWN)
-        if not arg:
+        if arg.split() != [arg]:
             raise BadRule(SYNTAX)
         if "|" in arg:
             raise BadRule("Allowing first-arg of a subcommand is not supported" if parent in SUBCOMMANDS else _UNKNOWN)

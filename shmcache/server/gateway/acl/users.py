@@ -184,7 +184,7 @@ def merged(words: list[str]) -> list[str]:
 
 def check_name(name: str) -> None:
     """Raises BadRule."""
-    if not name or any(sign in name for sign in " \t\n\r\v\f\0"):
+    if not name or "\0" in name or any(map(str.isspace, name)):
         raise BadRule("Usernames can't contain spaces or null characters")
 
 
@@ -218,6 +218,9 @@ def _parse_line(line: str) -> User:
     user = User(words[1])
     for rule in merged(words[2:]):
         try:
+            # ACL SAVE writes patterns in any bytes, but passwords only as hashes.
+            if rule[:1] in (">", "<") and to_bytes(rule).decode(errors="ignore") != rule:
+                raise BadRule("the password is not valid UTF-8 text: save the file as UTF-8")
             user.apply(rule)
         except BadRule as error:
             shown = rule if rule[:1] not in (">", "<", "#", "!") else rule[0] + "..."
