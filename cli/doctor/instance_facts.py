@@ -53,7 +53,9 @@ def _processes(supervisor: int) -> Iterator[Process]:
             role = "supervisor" if process is parent else title[1] if title else f"pid {process.pid}"
             # psutil's memory maps have no inodes.
             engine = loaded_engine(_read(process.pid, "maps"))
-            yield Process(role, process.pid, process.num_fds(), process.rlimit(psutil.RLIMIT_NOFILE)[0], *engine)
+            # psutil's `rlimit` needs CAP_SYS_RESOURCE for another user's process, which root lacks in a container.
+            if limit := re.search(r"Max open files +(\d+)", _read(process.pid, "limits")):
+                yield Process(role, process.pid, process.num_fds(), int(limit[1]), *engine)
 
 
 def swapped_regions(pid: int, instance: str) -> dict[str, int]:
