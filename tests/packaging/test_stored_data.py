@@ -4,6 +4,7 @@
 """
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -34,7 +35,8 @@ def contents_of(node):
 
 def assert_cache_values(node, recording):
     if recording.cached:
-        command = [sys.executable, "-P", "-B", CACHE_PROGRAM, "read", node.url]
+        path_digest = re.search(r"versioned\.(\w+)", recording.cached["memoize 0"])[1]
+        command = [sys.executable, "-P", "-B", CACHE_PROGRAM, "read", node.url, path_digest]
         found = json.loads(subprocess.check_output(command, env=words.environment()))
         names = [name for name in recording.cached if name in found or not name.startswith("memoize on")]
         assert {name: found.get(name) for name in names} == {name: recording.cached[name] for name in names}
