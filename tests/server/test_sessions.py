@@ -177,7 +177,7 @@ def test_a_workers_death_answers_every_request_and_none_runs_twice(site, connect
             "UNAVAILABLE",
         ]
         waiting = old.send("INCR", "g")
-        stock.send("INCR", "g", number=stock.send("INCR", "g"))
+        stock.send("INCR", "g")
         assert "us" in old.call("clock")
         assert "us" in stock.call("clock")
         assert new.settle(old, taken, untaken, waiting) == ["OUTCOMEUNKNOWN", "UNAVAILABLE", "UNAVAILABLE"]
