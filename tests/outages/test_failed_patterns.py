@@ -153,5 +153,5 @@ def test_clients_of_the_previous_release_share_the_marks(instance, make):
     fail(cache.delete_matching, "ours:*")
     assert releases.output(python, EARLIER_CLIENT, instance.url) == "['untouched']\n"
     instance.start()
-    wait_until(lambda: json.loads(status(instance, "--json")).get("hidden_patterns") == ["theirs:*"])
-    assert cache.client.mget("ours:1", "theirs:1") == [None, b"1"] and cache.get("theirs:1") is None
+    wait_until(lambda: not has_marks(instance.name))
+    assert cache.client.mget("ours:1", "theirs:1", "untouched") == [None, None, b"1"]
