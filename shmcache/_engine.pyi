@@ -2000,6 +2000,8 @@ class Fetcher:
         """Count hits for the row `row_name(load)` of the table of functions. At high rates it takes samples."""
     def fetch(self, key: object, load: object = None, /) -> Any:
         """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`. A hit is credited to `load`."""
+    def fetch_data(self, key: object, counts: bool, /) -> Any:
+        """As `fetch` or `peek`; `unsure` for a pickle, because loading it may run the application's code."""
     def fetch_matching(self, key: object, fingerprint: bytes, load: object = None, /) -> Any:
         """As `fetch`; `unsure` if the value has another fingerprint."""
     def peek(self, key: object, fingerprint: bytes | None, /) -> Any:

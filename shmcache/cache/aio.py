@@ -102,8 +102,10 @@ class Cache(BaseCache):
 
         With `view=True`, the method `view` can return any object, such as a DataFrame, without a copy.
         """
-        if view or type(tags) is not tuple or tags or not await self._loops.set_soon(key, value, ttl):
+        if view or type(tags) is not tuple or tags:
             await store_for(self._loops, view).set([(key, value)], ttl, tags)
+        else:
+            await self._loops.set_one(key, value, ttl)
 
     async def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

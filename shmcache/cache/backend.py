@@ -29,7 +29,7 @@ from .loading.loads import compute
 from .outages.guarded import LockClient
 from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
-from .store import STORED, Store
+from .store import Store
 from .sync import Cache
 from .views import store_for
 
@@ -66,8 +66,8 @@ class BackendCache(Cache):
     """The frameworks' `set` raises only if pickle cannot write the value. One that it cannot load is a miss."""
 
     def peek(self, key: Key) -> Any:
-        """The value, MISSING or UNSURE, from shared memory alone. It never waits."""
-        if (value := self._state.fetch(key)) is MISSING:
+        """The value, MISSING or UNSURE, from shared memory alone. It never waits, and unpickles nothing."""
+        if (value := self._state.fetch_data(key, True)) is MISSING:
             self._state.counts["misses"] += 1
         return value
 
@@ -80,8 +80,10 @@ class BackendCache(Cache):
 
     def store_one(self, key: Key, value: Any, ttl: Ttl) -> bool:
         """`set`; False if it was dropped."""
-        outcome = self._threads.set_now(key, value, ttl)
-        return outcome == STORED if outcome else not self.store({key: value}, ttl)
+        try:
+            return run(self._threads.set_one(key, value, ttl))
+        except DataError as error:
+            raise _pickle_error(error) from None
 
     def store_new(self, key: Key, value: Any, ttl: Ttl, retries: Callable[[], bool] = bool) -> bool:
         """`add`. An outage raises if the caller `retries` after False."""
@@ -177,10 +179,8 @@ class ProjectCache(BackendCache):
         return {key: value for store, group in self._by_store(keys) for key, value in run(store.get_many(group)).items()}
 
     def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = (), view: bool = False) -> None:
-        if view:
-            run(store_for(self._store_of(key), view).set([(key, value)], ttl, tags))
-        elif tags or not self._store_of(key).set_now(key, value, ttl):
-            self.set_many({key: value}, ttl, tags=tags)
+        store = store_for(self._store_of(key), view)
+        run(store.set([(key, value)], ttl, tags) if view or tags else store.set_one(key, value, ttl))
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         for store, group in self._by_store(mapping):

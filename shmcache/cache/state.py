@@ -115,6 +115,8 @@ class State:
     """For `CallSite.fetch`: the fetcher of `fetch_matching`, unless that has a guard."""
     peek: Callable[[Any, bytes | None], Any]
     """As either of them, but it counts as neither a hit nor a miss."""
+    fetch_data: Callable[[Any, bool], Any]
+    """See `Fetcher.fetch_data`."""
     view: Callable[[Any], Any]
     pin: _Read
     """See `Fetcher.pin`."""
@@ -216,7 +218,7 @@ class State:
         self.codec = self._new_codec(awaits_attachment=self.is_local)
         source = self.near.table if self.near else self._detached
         fetcher = self._detached
-        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
+        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, fetcher.peek, fetcher.fetch_data, fetcher.view, fetcher.pin, fetcher.receipt
         self._expose_readers()
         for listener in self.on_detach.copy():
             if (method := listener()) is not None:
@@ -231,7 +233,7 @@ class State:
             if self.is_disabled or is_late:
                 readers, is_guarded = (_missing if self.is_disabled else _unsure,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
-            self.fetch, self.fetch_matching, self.peek, self.view, self.pin, self.receipt = guarded if is_guarded else readers
+            self.fetch, self.fetch_matching, self.peek, self.fetch_data, self.view, self.pin, self.receipt = guarded if is_guarded else readers
             owner = getattr(self.fetch_matching, "__self__", None)
             self.matcher = owner if isinstance(owner, Fetcher) else self.fetch_matching
             self._is_late = is_late
@@ -252,7 +254,7 @@ class State:
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec, table_in, partial(row_name, self.prefix), list(attachment.region_paths))
-            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
+            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.peek, fetcher.fetch_data, fetcher.view, fetcher.pin, fetcher.receipt
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()

@@ -22,12 +22,12 @@ from ..errors import (
 from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
-from .drivers import Driver, failed_at, run
+from .drivers import Driver, failed_at
 from .encoding import reserved
 from .encoding.values import Envelope, Generations, envelope_of, has_buffers
 from .fingerprints.isolation import private_twins
 from .loading.reuse import Reuse
-from .near import NearCache, note_sent
+from .near import NearCache
 from .outages.marks import is_unanswered, mark_clear, mark_matching
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
@@ -42,8 +42,6 @@ _OTHER_FINGERPRINT: Final = (
 Stamped = tuple[bytes, int]
 _LASTING_MS_MIN: Final = FUNCTION_TAG_S * 1000 // 2
 """A function's tag is written again when half of its extension is used up."""
-STORED: Final = "stored"
-DROPPED: Final = "dropped"
 
 
 class Entry(NamedTuple):
@@ -367,46 +365,20 @@ class Store:
         except DataError:
             return None
 
-    def set_now(self, key: Key, value: Any, ttl: Ttl) -> str | None:
-        """The usual `set` of a thread, without the cost of coroutines: STORED or DROPPED. None if `set` has to do it."""
+    async def set_one(self, key: Key, value: Any, ttl: Ttl) -> bool:
+        """`set` for one value without tags, which is quicker. False if it was dropped."""
         if (command := self._usual_set(key, value, ttl)) is None:
-            return None
-        client, began = self.state.client, time.monotonic()
+            return not await self.set([(key, value)], ttl, ())
+        began = time.monotonic()
         try:
-            client._run(command)
-            self.state.follow(client)
+            await self.driver.send(command)
         except UNREACHED as error:
-            run(self._drop_set(command, error, began))
-            return DROPPED
-        except BaseException as error:
-            self.note_failure([command[1]], error, began)
-            raise
-        finally:
-            note_sent((command,))
-        return STORED
-
-    async def set_soon(self, key: Key, value: Any, ttl: Ttl) -> bool:
-        """As `set_now`, in an event loop. False if `set` has to do it."""
-        if (command := self._usual_set(key, value, ttl)) is None:
-            return False
-        client, began = self.driver.client, time.monotonic()
-        try:
-            await client._run(command)
-            self.state.follow(client)
-        except UNREACHED as error:
-            await self._drop_set(command, error, began)
-        except BaseException as error:
-            self.note_failure([command[1]], error, began)
-            raise
-        finally:
-            note_sent((command,))
-        return True
-
-    async def _drop_set(self, command: Command, error: Exception, began: float) -> None:
-        try:
             self._drop([command[1]], error)
-        finally:
-            await self.driver.note_unreached(error, began, [command])
+            return False
+        except BaseException as error:
+            self.note_failure([command[1]], error, began)
+            raise
+        return True
 
     def _drop(self, names: Sequence[bytes], error: Exception) -> None:
         """Go on without these writes, or raise their error, as `when_down` says."""

@@ -115,8 +115,10 @@ class Cache(BaseCache):
 
         With `view=True`, the method `view` can return any object, such as a DataFrame, without a copy.
         """
-        if view or tags is not _NO_TAGS or not self._threads.set_now(key, value, ttl):
+        if view or tags is not _NO_TAGS:
             run(store_for(self._threads, view).set([(key, value)], ttl, tags))
+        else:
+            run(self._threads.set_one(key, value, ttl))
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

@@ -6,10 +6,10 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from types import MethodType
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, cast
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, default_key_func
 from django.core.exceptions import ImproperlyConfigured
 
 # isort: split
@@ -32,6 +32,10 @@ __all__ = ["Cache"]
 _shared: dict[str, BackendCache] = {}
 """By settings. Django makes a backend for each thread, and under ASGI for each request."""
 _writer_of: Final = functools.cache(LoopWriter)
+_PLAIN_TYPES: Final = frozenset({str, int, float, type(None), type(DEFAULT_TIMEOUT)})
+"""Of keys, versions and timeouts. Any other object, such as a lazy string, may run code when it is used."""
+_COLLECTIONS: Final = frozenset({list, tuple, set, frozenset, dict, type({}.keys())})
+_HELPERS: Final = ("make_key", "make_and_validate_key", "validate_key", "get_backend_timeout")
 
 
 def _secrets() -> list[object]:
@@ -93,6 +97,11 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
             remedy = ". Remove or correct them in OPTIONS" if isinstance(error, TypeError) else ""
             raise ImproperlyConfigured(f"shmcache: {error}{remedy}") from error
     return _shared[identity]
+
+
+def _is_own(method: object) -> bool:
+    # A tracer's proxy may have the `__func__` of the method that it wraps.
+    return type(method) is MethodType and method.__func__ in _OWN_METHODS
 
 
 class Cache(RedisExtras):
@@ -240,16 +249,39 @@ class Cache(RedisExtras):
     # Reads of shared memory and quick writes stay in the event loop. Calls that may wait go to a thread, as in the base
     # class: under WSGI each async view has a new loop, so an asyncio client would connect for each request.
 
+    @functools.cached_property
+    def _is_unchanged(self) -> bool:
+        """Whether no subclass, tracer or lazy setting takes part in making keys and timeouts."""
+        has_plain_settings = {type(self.key_prefix), type(self.version)} <= _PLAIN_TYPES
+        return type(self) is Cache and has_plain_settings and all(_is_own(getattr(self, name)) for name in _HELPERS)
+
+    def _name_in_loop(self, method: Callable[..., Any], key: Any, version: int | None, timeout: Any = None) -> str | None:
+        """The made key, or None if the application's code would take part in this call of `method`.
+
+        That code must run in Django's thread: the event loop has other database connections and thread-locals.
+        """
+        if not (self._is_unchanged and self.key_func is default_key_func and _is_own(method)):
+            return None
+        if type(key) not in _PLAIN_TYPES or type(version) not in _PLAIN_TYPES or type(timeout) not in _PLAIN_TYPES:
+            return None
+        name: str = default_key_func(key, self.key_prefix, self.version if version is None else version)
+        self.validate_key(name)
+        return name
+
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        value = self._cache.peek(self.make_and_validate_key(key, version))
-        if value is UNSURE:
+        name = self._name_in_loop(self.get, key, version)
+        if name is None or (value := self._cache.peek(name)) is UNSURE:
             return await sync_to_async(self.get)(key, default, version)
         if is_turn_over():
             await end_turn()
         return default if value is MISSING else value
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        found = {key: self._cache.peek(name) for name, key in self._names(keys, version).items()}
+        # A generator or QuerySet may run a query.
+        names = [self._name_in_loop(self.get_many, key, version) for key in keys] if type(keys) in _COLLECTIONS else []
+        if not names or None in names:
+            return await sync_to_async(self.get_many)(keys, version)  # type: ignore[no-any-return]
+        found = {key: self._cache.peek(name) for key, name in zip(keys, names, strict=True) if name}
         if unsure := [key for key, value in found.items() if value is UNSURE]:
             found |= await sync_to_async(self.get_many)(unsure, version)
         elif is_turn_over():
@@ -259,7 +291,8 @@ class Cache(RedisExtras):
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
-        value = self._cache.peek(self.make_and_validate_key(key, version))
+        name = self._name_in_loop(self.get_or_set, key, version, timeout)
+        value = self._cache.peek(name) if name and _is_own(self.get) else UNSURE
         if value is MISSING and callable(default) and (ttl := self.get_backend_timeout(timeout)) != 0:
             return await sync_to_async(self._load)(key, default, timeout, version, ttl)
         if value is MISSING or value is UNSURE:
@@ -282,13 +315,12 @@ class Cache(RedisExtras):
 
     async def _write(
         self, method: Callable[..., Any], arguments: tuple[Any, ...], write: Callable[[Store, str], Coroutine[Any, Any, Any]],
-        is_quick: Callable[[str], bool] | None = None,
+        is_quick: Callable[[str], bool] | None = None, timeout: Any = None,
     ) -> Any:
         """Do what `method(key, ..., version)` does: by `write`, which begins in the event loop, or else by that call in a thread."""
-        # A tracer's proxy may have the `__func__` of the method that it wraps.
-        if type(method) is not MethodType or (function := method.__func__) not in _OWN_WRITES:
+        if (name := self._name_in_loop(method, arguments[0], arguments[-1], timeout)) is None:
             return await self._in_thread(None, method, *arguments)
-        cache, name, began = self._cache, self.make_and_validate_key(arguments[0], arguments[-1]), time.monotonic()
+        cache, function, began = self._cache, cast(MethodType, method).__func__, time.monotonic()
 
         async def in_thread(call: Callable[[], Any], is_whole: bool = False) -> Any:
             def rest(_: Cache) -> Any:
@@ -307,23 +339,26 @@ class Cache(RedisExtras):
         return await writer.write(native, lambda store: write(store, name), in_thread)
 
     async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        async def write(store: Store, name: str) -> bool:
-            return not await store.set([(name, value)], self.get_backend_timeout(timeout), ())
+        def write(store: Store, name: str) -> Coroutine[Any, Any, bool]:
+            return store.set_one(name, value, self.get_backend_timeout(timeout))
 
-        return await self._write(self.set, (key, value, timeout, version), write, lambda _: is_small_data(value))
+        return await self._write(self.set, (key, value, timeout, version), write, lambda _: is_small_data(value), timeout)
 
     async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         async def write(store: Store, name: str) -> bool:
             return await store.add(name, value, self.get_backend_timeout(timeout), (), lambda: _is_session(key))
 
-        return await self._write(self.add, (key, value, timeout, version), write, lambda _: is_small_data(value))
+        return await self._write(self.add, (key, value, timeout, version), write, lambda _: is_small_data(value), timeout)
 
     async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        return await self._write(self.touch, (key, timeout, version), lambda store, name: store.touch(name, self.get_backend_timeout(timeout)))
+        def write(store: Store, name: str) -> Coroutine[Any, Any, bool]:
+            return store.touch(name, self.get_backend_timeout(timeout))
+
+        return await self._write(self.touch, (key, timeout, version), write, None, timeout)
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         def is_counter(name: str) -> bool:
-            return type(self._cache._state.peek(name, None)) is int
+            return type(self._cache._state.fetch_data(name, False)) is int
 
         return await self._write(self.incr, (key, delta, version), lambda store, name: store.incr(name, delta, 0), is_counter)
 
@@ -342,5 +377,7 @@ class Cache(RedisExtras):
 
 _SET: Final = Cache.set
 _DELETE: Final = Cache.delete
-_OWN_WRITES: Final = (_SET, _DELETE, Cache.add, Cache.touch, Cache.incr)
+_OWN_METHODS: Final = frozenset(
+    getattr(Cache, name) for name in (*_HELPERS, "get", "get_many", "get_or_set", "set", "add", "touch", "incr", "delete")
+)
 """As they are before a tracer replaces them."""

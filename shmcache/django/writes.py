@@ -131,6 +131,11 @@ class _Driver(ThreadDriver):
         return result
 
 
+class _Store(Store):
+    def peek(self, key: Any) -> Any:
+        return self.state.fetch_data(key, False)
+
+
 class ThreadWrites:
     """The writes of one backend that Django's thread has yet to finish. No later one may overtake them."""
 
@@ -201,7 +206,7 @@ class LoopWriter:
         self, native: Dispatcher, write: Write, in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     ) -> Any:
         """The result of `write`. If it has to wait, `in_thread` gets a function that completes it."""
-        began, steps = time.monotonic(), write(Store(_Driver(self, native)))
+        began, steps = time.monotonic(), write(_Store(_Driver(self, native)))
         try:
             steps.send(None)
         except StopIteration as end:

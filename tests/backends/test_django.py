@@ -108,7 +108,7 @@ def test_async_methods(url, client):
 def test_the_next_request_reads_without_connecting_and_without_a_thread(instance):
     """Under ASGI each request makes a backend and closes it. No loop runs here, so no call can wait."""
     earlier = Cache(instance.url, {})
-    earlier.set("key", half := Fraction(1, 2))
+    earlier.set("key", half := [1, 2])
     earlier.close()
     cache = Cache(instance.url, {})
     for call, expected in [

@@ -197,7 +197,7 @@ impl PyFetcher {
     #[inline(always)]
     fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
         let mut name = Name::new();
-        self.name(key, &mut name).map_or(Ok(None), |()| self.find_named(key.py(), &name, expected, counts, load))
+        self.name(key, &mut name).map_or(Ok(None), |()| self.find_named::<true>(key.py(), &name, expected, counts, load))
     }
 
     pub(super) fn prefix(&self) -> &[u8] {
@@ -207,11 +207,11 @@ impl PyFetcher {
     /// `fetch_matching` for a key that has its prefix.
     #[inline(always)]
     pub(super) fn fetch_named<'py>(&self, name: &Name, fingerprint: &[u8], row: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(row.py(), self.find_named(row.py(), name, Some(fingerprint.try_into()?), true, Some(row)))
+        self.or_unsure(row.py(), self.find_named::<true>(row.py(), name, Some(fingerprint.try_into()?), true, Some(row)))
     }
 
     #[inline(always)]
-    fn find_named<'py>(&self, py: Python<'py>, name: &Name, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn find_named<'py, const UNPICKLES: bool>(&self, py: Python<'py>, name: &Name, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (Some(Attached { viewers, codec, .. }), name) = (&self.attached, &name[..]) else {
             return Ok(None);
         };
@@ -237,7 +237,8 @@ impl PyFetcher {
         let (length, large) = match found {
             Ok(Some((true, FILE_BYTES.., _))) => {
                 let file = PyValueFile::new(viewers.reader.clone_ref(py), name, version.expect("the lookup has set it"));
-                let value = decode_file(codec.decode.bind(py), name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
+                let accepts = |envelope: &Envelope| (UNPICKLES || envelope.kind != envelope::PICKLE) && self.accepts(reader, envelope, expected, suspect);
+                let value = decode_file(codec.decode.bind(py), name, file, accepts)?;
                 return self.count_hit(&shard, counts && value.is_some(), load).map(|()| value);
             }
             Ok(Some((true, length, large))) => (length, large?),
@@ -257,6 +258,7 @@ impl PyFetcher {
                 envelope::BYTES => PyBytes::new(py, &data[at..]).into_any(),
                 envelope::TEXT => PyString::from_bytes(py, &data[at..])?.into_any(),
                 envelope::MSGPACK => self.cache.unpack.get().unpack(py, &data[at..], None)?,
+                envelope::PICKLE if !UNPICKLES => return Ok(None),
                 kind => match codec.load(py, name, kind, data, at, large.as_ref())? {
                     Some(value) => value,
                     None => return Ok(None),
@@ -399,6 +401,12 @@ impl PyFetcher {
     #[pyo3(signature = (key, load = None, /))]
     fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, load: Loader) -> PyResult<Bound<'py, PyAny>> {
         self.or_unsure(py, self.find(key, None, true, load))
+    }
+
+    #[pyo3(signature = (key, counts, /))]
+    fn fetch_data<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, counts: bool) -> PyResult<Bound<'py, PyAny>> {
+        let mut name = Name::new();
+        self.or_unsure(py, self.name(key, &mut name).map_or(Ok(None), |()| self.find_named::<false>(py, &name, None, counts, None)))
     }
 
     #[pyo3(signature = (key, fingerprint, load = None, /))]
