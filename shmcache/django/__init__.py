@@ -19,6 +19,7 @@ from asgiref.sync import sync_to_async
 from ..cache.backend import BackendCache, namespace, seal_keys
 from ..cache.state import MISSING, UNSURE
 from ..cache.store import Store
+from ..cache.sync import Cache as FullCache
 from ..client.routing.isolation import address_of, in_memory
 from ..client.routing.url import Url
 from ..client.transport.turns import end_turn, is_turn_over
@@ -127,6 +128,11 @@ class Cache(RedisExtras):
         if self._of_tests is None:
             self._of_tests = _cache_of(*self._settings, True)
         return self._of_tests
+
+    @property
+    def shmcache(self) -> FullCache:
+        """A `shmcache.Cache` with this backend's instance, prefix and pickle key, for tags and `memoize`."""
+        return self._cache
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Return the TTL in seconds. None means no expiry, and 0 stores nothing."""
@@ -239,8 +245,9 @@ class Cache(RedisExtras):
         return self._cache.delete(self.make_and_validate_key(key, version))
 
     @tolerant
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int:
-        return self._cache.delete_many(self._names(keys, version))
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int | None:
+        """As in django-redis, return how many keys existed. As in Django, return None if there are no keys."""
+        return self._cache.delete_many(names) if (names := self._names(keys, version)) else None
 
     @tolerant
     def clear(self) -> None:

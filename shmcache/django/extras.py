@@ -27,9 +27,12 @@ _OTHER_OPTIONS: Final = """
     MAX_ENTRIES CULL_FREQUENCY IGNORE_EXCEPTIONS PICKLE_VERSION COMPRESS_MIN_LEN DB USERNAME PASSWORD
     SOCKET_TIMEOUT SOCKET_CONNECT_TIMEOUT CLOSE_CONNECTION PARSER_CLASS REDIS_CLIENT_KWARGS MAX_CONNECTIONS
     CONNECTION_POOL_CLASS CONNECTION_POOL_KWARGS CONNECTION_POOL_CLASS_KWARGS SENTINELS SENTINEL_KWARGS
-    REPLICA_READ_ONLY
+    REPLICA_READ_ONLY POOL_CLASS QUEUE_CLASS CONNECTION_CLASS SOCKET_KEEPALIVE SOCKET_KEEPALIVE_OPTIONS
+    SOCKET_READ_SIZE SOCKET_TYPE RETRY RETRY_ON_TIMEOUT RETRY_ON_ERROR HEALTH_CHECK_INTERVAL CLIENT_NAME
+    LIB_NAME LIB_VERSION DRIVER_INFO PROTOCOL CREDENTIAL_PROVIDER
 """.split()
-"""Options of Django and of django-redis, also obsolete ones, that are not arguments of `Cache`."""
+"""Options of Django, its RedisCache and django-redis, also obsolete ones, that `Cache` does not take."""
+_STOCK_MODULES: Final = ("django_redis.", "redis.", "shmcache.redis.", "django.core.cache.backends.redis.")
 _RAW_METHODS: Final = """
     sadd scard sdiff sdiffstore sinter sinterstore sismember smembers smismember smove spop srandmember srem
     sscan sscan_iter sunion sunionstore hdel hexists hkeys hlen hset zadd zcard zcount zincrby zpopmax zpopmin
@@ -43,14 +46,14 @@ _KEEP: Final = (
 
 def _check_class(option: str, path: str) -> None:
     is_herd = path.endswith(".HerdClient")
-    if is_herd or not path.startswith(("django_redis.", "redis.", "shmcache.redis.")):
+    if is_herd or not path.startswith(_STOCK_MODULES):
         instead = " and call get_or_set, which has stampede protection" if is_herd else ""
         raise ImproperlyConfigured(f"shmcache cannot use {path}: remove {option}{instead}, or {_KEEP}")
 
 
 def _check_alias(params: Mapping[str, Any]) -> None:
     """Aliases of django-redis often differ only in the database number of their LOCATION."""
-    if not settings.configured or params.get("OPTIONS", {}).keys().isdisjoint(("CLIENT_CLASS", "DB")):
+    if not settings.configured or params.get("OPTIONS", {}).keys().isdisjoint(("CLIENT_CLASS", "DB", "db")):
         return
     places = {
         name: (one.get("BACKEND"), one.get("LOCATION"), one.get("KEY_PREFIX", ""))
@@ -70,10 +73,15 @@ def _check_alias(params: Mapping[str, Any]) -> None:
 
 def cache_arguments(options: Mapping[str, Any]) -> dict[str, Any]:
     """The arguments of `shmcache.Cache` in OPTIONS. Raises ImproperlyConfigured."""
-    for name in _CLASS_OPTIONS:
-        if options.get(name):
-            _check_class(name, str(options[name]))
-    return {name.lower(): options[name] for name in options if name not in _CLASS_OPTIONS + _OTHER_OPTIONS}
+    arguments = {}
+    # django-redis spells its options in capitals, and Django's RedisCache in lower case.
+    for name, value in options.items():
+        if name.upper() not in _CLASS_OPTIONS + _OTHER_OPTIONS and not name.startswith("ssl_"):
+            arguments[name.lower()] = value
+        elif value and name.upper() in _CLASS_OPTIONS:
+            kind = value if hasattr(value, "__qualname__") else type(value)
+            _check_class(name, value if isinstance(value, str) else f"{kind.__module__}.{kind.__qualname__}")
+    return arguments
 
 
 def _with_redis_errors(method: Callable[..., Any]) -> Callable[..., Any]:

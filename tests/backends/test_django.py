@@ -164,8 +164,8 @@ def test_a_new_session_fails_at_once_without_a_server(instance, prefix, is_async
 def test_bad_settings_are_named(instance):
     with pytest.raises(ImproperlyConfigured, match="LOCATION"):
         Cache({"url": instance.url}, {})
-    with pytest.raises(ImproperlyConfigured, match="pool_class"):
-        Cache(instance.url, {"OPTIONS": {"pool_class": "x"}})
+    with pytest.raises(ImproperlyConfigured, match="colour"):
+        Cache(instance.url, {"OPTIONS": {"colour": "x"}})
 
 
 def test_async_hits_let_other_tasks_run(instance):

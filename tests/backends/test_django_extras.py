@@ -13,6 +13,7 @@ import pytest
 import redis
 from django.conf import settings
 from django.core.cache import caches
+from django.core.cache.backends.redis import RedisSerializer
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django_redis import get_redis_connection
@@ -236,3 +237,31 @@ def test_redis_py_catches_replies_and_outages(url):
     away = Cache("shm://never-ran", {})
     with away._cache, pytest.raises(redis.ConnectionError):
         away.delete("key")
+
+
+def test_the_options_of_django_s_redis_backend_are_accepted(instance):
+    options = {
+        "db": 1,
+        "socket_timeout": 3,
+        "pool_class": redis.BlockingConnectionPool,
+        "ssl_cert_reqs": None,
+    }
+    for serializer in (
+        RedisSerializer,
+        RedisSerializer(),
+        "django.core.cache.backends.redis.RedisSerializer",
+    ):
+        cache = Cache(instance.url, {"OPTIONS": options | {"serializer": serializer}})
+        assert cache.set("key", 1) and cache.delete_many([]) is None and cache.delete_many(["key"]) == 1
+    with pytest.raises(ImproperlyConfigured, match="remove serializer"):
+        Cache(instance.url, {"OPTIONS": {"serializer": "shop.Encrypting"}})
+
+
+def test_the_backend_offers_tags_and_memoize(instance):
+    cache = Cache(instance.url, {"KEY_PREFIX": "shop"})
+    square = cache.shmcache.memoize(tags=["maths"])(lambda number: Fraction(number) ** 2)
+    assert square(3) == square(3) == 9 and square.cache_info().hits == 1
+    cache.shmcache.delete_tag("maths")
+    assert square(3) == 9 and square.cache_info().misses == 2
+    cache.clear()
+    assert not cache.get_client().keys()
