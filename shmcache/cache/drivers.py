@@ -462,17 +462,17 @@ class LoopDriver(Driver):
         self._tasks: dict[asyncio.Task[None], float] = {}
         if "asyncio" in sys.modules:
             # Now, because the process may be unable to open files at its first call.
-            import_module("...client.aio", __name__)
+            import_module("..outages.guarded", __name__)
 
     @property
     def client(self) -> "aio.Client":
         """A client belongs to one event loop at a time, so each thread has its own."""
         client: aio.Client | None = getattr(self._local, "client", None)
         if client is None:
-            from ..client.aio import Client
+            from .outages.guarded import AsyncCacheClient
 
-            client = self._local.client = Client(self.state.url, **self.state.client_options)
-            client._route.late_writes = self.state.late_writes
+            client = self._local.client = AsyncCacheClient(self.state.url, **self.state.client_options)
+            client._route.late_writes, client._outage = self.state.late_writes, self.state.outage
         return client
 
     async def result(self, returned: Any) -> Any:

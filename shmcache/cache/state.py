@@ -28,6 +28,7 @@ from .loading.flights import Flights, Refreshes
 from .loading.reports import Counts, Reports
 from .loading.rows import row_name
 from .near import NearCache, checked_size
+from .outages.cache_client import CacheClient
 from .outages.dropped import DroppedWrites, dropped_at
 from .outages.outage import Outage, is_outage
 from .replica_sets.acks import is_replicated, request_options, without_ack
@@ -162,10 +163,10 @@ class State:
             raise ConfigError("near cannot be combined with max_staleness: a near cache has its own staleness bound")
         self._checks_age = max_staleness is not None
         self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
-        self.client = Client(url, **self.client_options)
+        self.client = CacheClient(url, **self.client_options)
         self.late_writes = self.client._route.late_writes
         """All clients of the cache share them."""
-        self.outage = Outage(self.client)
+        self.outage = self.client._outage = Outage(self.client)
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))

@@ -6,36 +6,28 @@ from typing import Any
 
 from ...client import aio
 from ...client.blocking import Client, Pipeline
-from ...client.requests.arguments import Key
+from ...client.core import NOT_READ
+from ...client.requests.arguments import Key, plain
 from ...client.transport.turns import end_turn, is_turn_over
-from ...protocol.commands import SINGLE_KEY
-from ..drivers import run
+from ..background import run
 from ..state import uncounted
+from .cache_client import CacheClient, first_key
 from .outage import UNREACHED, Outage
 
 
-def _first_key(args: tuple[Any, ...]) -> bytes | None:
-    keys = args[3:4] if args[0] == "EVALSHA" else args[1:2] if args[0] in SINGLE_KEY else ()
-    return next((key.encode() if isinstance(key, str) else key for key in keys), None)
+class GuardedClient(CacheClient):
+    """It also notices outages by itself."""
 
-
-class GuardedClient(Client[bytes]):
     def __init__(self, outage: Outage | None = None, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._outage = outage or Outage(Client(**arguments))
 
-    def _check(self, key: bytes | None = None) -> None:
-        run(self._outage.revisit([key]))
-        self._outage.check(key)
-
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
-        if self._outage.down is not None:
-            self._check(_first_key(args))
         began = time.monotonic()
         try:
             return super()._run(args, timeout)
         except UNREACHED as error:
-            run(self._outage.note(self, error, began, [_first_key(args)]))
+            run(self._outage.note(self, error, began, [first_key(args)]))
             raise
 
     def _open_steps(self, timeout: float | None = None) -> Any:
@@ -58,23 +50,33 @@ class LockClient(GuardedClient):
         return super()._run(uncounted(args), timeout)
 
 
-class AsyncGuardedClient(aio.Client[bytes]):
+class AsyncCacheClient(aio.Client[bytes]):
+    """As `CacheClient`."""
+
+    _outage: Outage
+
+    def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
+        return (self._run_async if self._outage.down is None else self._run_in_outage)(args, timeout)
+
+    async def _run_in_outage(self, args: tuple[Any, ...], timeout: float | None) -> Any:
+        if is_turn_over():
+            await end_turn()
+        if (result := self._read_now(plain(args))) is not NOT_READ:
+            return result
+        await self._outage.revisit([first_key(args)], self)
+        self._outage.check(first_key(args))
+        return await self._run_async(args, timeout)
+
+
+class AsyncGuardedClient(AsyncCacheClient):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._outage = Outage(Client(**arguments))
 
-    def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
-        return self._run_guarded(args, timeout)
-
-    async def _run_guarded(self, args: tuple[Any, ...], timeout: float | None) -> Any:
-        if self._outage.down is not None:
-            if is_turn_over():
-                await end_turn()
-            await self._outage.revisit([_first_key(args)], self)
-            self._outage.check(_first_key(args))
+    async def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
         began = time.monotonic()
         try:
-            return await self._run_async(args, timeout)
+            return await super()._run(args, timeout)
         except UNREACHED as error:
-            await self._outage.note(self, error, began, [_first_key(args)])
+            await self._outage.note(self, error, began, [first_key(args)])
             raise
