@@ -8,7 +8,7 @@ from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
 from .arguments import key_bytes
 from .drivers import Driver
 from .encoding.keys import PACKED_START
-from .encoding.reserved import LENGTHS
+from .encoding.reserved import LENGTHS, LOCK
 from .outages.marks import escaped
 
 
@@ -39,9 +39,10 @@ class Scan:
     def is_at_start(self) -> bool:
         return not self._cursor
 
-    def exceptions(self) -> list[str | bytes | int]:
-        """The options of PEERDEL that spare tags, locks, and the keys that `step` leaves out."""
-        starts = LENGTHS | ({PACKED_START: 0} if self.spares_packed else {})
+    def exceptions(self, clears: bool) -> list[str | bytes | int]:
+        """The options of PEERDEL that spare locks, the keys that `step` leaves out, and tags unless it `clears`."""
+        starts = {LOCK: LENGTHS[LOCK], b"*:" + LOCK: LENGTHS[LOCK]} | ({} if clears else LENGTHS)
+        starts |= {PACKED_START: 0} if self.spares_packed else {}
         prefix = escaped(self._driver.state.prefix)
         return [
             word for start, length in starts.items() for word in ("EXCEPT", prefix + start + b"*", length)

@@ -18,6 +18,7 @@ from ..errors import (
     OutcomeUnknown,
     ReadOnly,
     ShmcacheError,
+    WrongType,
 )
 from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
@@ -304,14 +305,11 @@ class Store:
 
     async def _spare_reserved(self, names: Iterable[bytes]) -> None:
         """Raises DataError if a write of these keys would destroy a tag or a lock."""
-        for name, data in (await self._reserved_starts(names)).items():
-            reserved.refuse_reserved(self._key(name), data)
-
-    async def _reserved_starts(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
-        """The first bytes of the values whose keys begin like those of tags and locks."""
         suspects = [name for name in names if name.startswith(self._reserved)]
         found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects])
-        return {name: data for name, data in zip(suspects, found, strict=True) if isinstance(data, bytes)}
+        for name, data in zip(suspects, found, strict=True):
+            if isinstance(data, bytes):
+                reserved.refuse_reserved(self._key(name), data)
 
     async def stand(self, tags: Generations | None) -> bool:
         """Whether the tags are known to have these generations still."""
@@ -569,33 +567,34 @@ class Store:
         await self.driver.call("UNLEASE", scan.common_start)
         await self.driver.catch_up()
 
-    async def _delete_at_peers(self, scan: Scan, *options: str | bytes | int) -> None:
-        """SCAN has not found the keys that only other active-active peers have."""
-        await self.driver.call("PEERDEL", scan.pattern, *options)
-
-    async def delete_next(self, scan: Scan) -> int:
-        """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
-        with self._or_mark(partial(mark_matching, pattern=scan.pattern, spares_packed=scan.spares_packed)):
+    async def delete_next(self, scan: Scan, *, clears: bool = False) -> int:
+        """One step of a scan of strings: delete the values, also stale ones, but no lock. Only `clear` deletes tags."""
+        matching = partial(mark_matching, pattern=scan.pattern, spares_packed=scan.spares_packed)
+        with self._or_mark(mark_clear if clears else matching):
             if scan.is_at_start:
                 await self._void_loads(scan)
-            names = await scan.step()
-            starts = await self._reserved_starts(names)
-            count = await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
+            names, values, empty = await scan.step(), [], []
+            starts = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in names])
+            for name, start in zip(names, starts, strict=True):
+                if isinstance(start, ShmcacheError):
+                    # A key may have got another type since the scan.
+                    if not isinstance(start, WrongType):
+                        raise start
+                elif start == b"":
+                    # It may be a lock that is free just now.
+                    empty.append(("DELEX", name, "IFEQ", b""))
+                elif start is None or not reserved.is_spared(name, self._key(name), start, clears):
+                    values.append(name)
+            count: int = sum(await self.driver.batch(empty)) + await self.delete(values)
             if scan.is_done:
-                await self._delete_at_peers(scan, "STRINGS", *scan.exceptions())
+                # SCAN has not found the keys that only other active-active peers have.
+                await self.driver.call("PEERDEL", scan.pattern, "STRINGS", *scan.exceptions(clears))
             return count
 
     async def clear(self) -> None:
-        with self._or_mark(mark_clear):
-            if not self.state.prefix:
-                await self.driver.call("FLUSHDB")
-                return
-            scan = Scan(self.driver)
-            while not scan.is_done:
-                if scan.is_at_start:
-                    await self._void_loads(scan)
-                await self.driver.batch([("DEL", name) for name in await scan.step()])
-            await self._delete_at_peers(scan)
+        scan = Scan(self.driver, "TYPE", "string")
+        while not scan.is_done:
+            await self.delete_next(scan, clears=True)
 
     @contextlib.contextmanager
     def _or_mark(self, mark: Callable[[ClientCore, bytes], None]) -> Iterator[None]:

@@ -190,7 +190,10 @@ class Cache(BaseCache):
         run(self._threads.delete_tags(tags))
 
     def clear(self) -> None:
-        """Delete all keys with this cache's prefix; without a prefix, all of database 0."""
+        """Delete the values and tags that have this cache's prefix; without a prefix, all strings of database 0.
+
+        It spares locks and keys of other types. It scans the instance and is not atomic.
+        """
         run(self._threads.clear())
 
     def lock(self, name: Key, ttl: Seconds = LOCK_TTL_S, *, timeout: Seconds | None = None) -> BlockingLock:

@@ -6,9 +6,9 @@ asyncio is imported where it is used, because it would slow the start of the syn
 
 import contextlib
 import math
+import os
 import threading
 import time
-import uuid
 from collections.abc import Awaitable, Coroutine, Generator
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -37,6 +37,11 @@ _MS: Final = 1000
 Calls = Generator[Any, Any, Any]
 _tasks: set[Awaitable[Any]] = set()
 """An event loop refers to its tasks only weakly. Each ends within the timeouts of its commands."""
+
+
+def _new_token() -> bytes:
+    """`Cache.clear` recognises a lock by this form (`engine/reads/src/reserved.rs`)."""
+    return b"shmlock" + os.urandom(9).hex()[:17].encode()
 
 
 async def _start(work: Coroutine[Any, Any, Any]) -> "Task[Any]":
@@ -129,7 +134,7 @@ class LockCore:
             return False
 
     def _acquire(self, sleep: float | None, blocking: bool | None, blocking_timeout: float | None, token: str | bytes | None) -> Calls:
-        mine = uuid.uuid1().hex.encode() if token is None else token.encode() if isinstance(token, str) else token
+        mine = _new_token() if token is None else token.encode() if isinstance(token, str) else token
         pause = self.sleep if sleep is None else sleep
         most = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         until = math.inf if most is None else real_seconds() + most

@@ -139,7 +139,7 @@ def test_redis_py_catches_the_errors_of_a_lock():
     with pytest.raises(redis.exceptions.LockNotOwnedError) as raised, cache.lock("job"):
         with pytest.raises(redis.exceptions.LockError), cache.lock("job", blocking=False):
             pass
-        cache.clear()
+        cache.delete("job")
     copy = pickle.loads(pickle.dumps(raised.value))
     assert isinstance(copy, LockNotOwnedError) and (repr(copy), vars(copy)) == (
         repr(raised.value),

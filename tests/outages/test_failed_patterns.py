@@ -122,7 +122,7 @@ def test_no_command_builds_on_a_value_that_the_scan_has_not_reached(make, tmp_pa
     with running_instance(ephemeral=False, environment=work.environment) as instance:
         cache, client = make(instance.url), make(instance.url, timeout=30).client
         client.mset(dict.fromkeys([*keys, "counter", "touched", "renamed"], 5))
-        client.hset("hash", mapping=dict.fromkeys(keys[:1000], "old"))
+        client.set("hash", "old")
         instance.kill()
         fail(cache.clear)
         with work.slowed("freeing"):

@@ -45,6 +45,11 @@ def new_lock_holder() -> bytes:
     return _HOLDER_START + os.urandom(9).hex().encode()
 
 
+def is_spared(name: bytes, key: bytes, data: bytes, clears: bool) -> bool:
+    """Whether `clear`, or else `delete_matching`, leaves this string. `key` is its `name` without the prefix."""
+    return _engine.is_lock(name, data) or (not clears and may_be_reserved(key, data))
+
+
 def refuse_reserved(key: bytes, data: bytes) -> None:
     """Raises DataError for a tag or lock. Text that an earlier release has stored for a user is neither."""
     if key.startswith(STARTS) and may_be_reserved(key, data):

@@ -21,3 +21,9 @@ pub fn may_be_reserved(key: &[u8], value: &[u8]) -> bool {
             false => value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
         }
 }
+
+/// Whether this is a lock of the client, or of a `Cache` with any prefix. `key` has that prefix.
+pub fn is_lock(key: &[u8], value: &[u8]) -> bool {
+    let is_of_cache = || value.starts_with(b"10c4ed") && key.windows(5).any(|part| part == b"lock:");
+    value.len() == 24 && (value.starts_with(b"shmlock") || is_of_cache())
+}

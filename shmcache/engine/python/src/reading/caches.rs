@@ -100,6 +100,11 @@ fn is_packed_key(key: &[u8]) -> bool {
 }
 
 #[pyfunction]
+fn is_lock(key: &[u8], data: &[u8]) -> bool {
+    reads::reserved::is_lock(key, data)
+}
+
+#[pyfunction]
 fn may_be_reserved(key: &[u8], data: &[u8]) -> bool {
     reads::reserved::may_be_reserved(key, data)
 }
@@ -132,6 +137,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
         module,
         hiding_patterns,
         is_packed_key,
+        is_lock,
         may_be_reserved,
         shard_of_slot,
         has_marks,

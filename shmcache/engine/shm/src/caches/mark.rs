@@ -37,9 +37,9 @@ pub enum Kind {
 pub enum Scope {
     /// Some of the keys that match, such as a long key. It may match other users' keys too, so it only hides.
     Unknown,
-    /// A failed `clear`: keys of all types.
+    /// A failed `clear`: strings, except for locks.
     Clear,
-    /// A failed `delete_matching`: strings, except for the tags and locks of the cache with a prefix of this length.
+    /// A failed `delete_matching`: strings, except for locks, and for the tags of the cache with a prefix of this length.
     Values { prefix_bytes: u16, spares_packed: bool },
     /// Keys that were missing when their write was dropped. Only a version that a shard had not stored yet can be outdated, so
     /// each shard of this group has its own first stamp. `table` is the code of their slot table. It only hides.

@@ -7,7 +7,7 @@
 use super::invalidations::Invalidations;
 use crate::index::Found;
 use crate::owner::Owner;
-use reads::reserved::may_be_reserved;
+use reads::reserved::{is_lock, may_be_reserved};
 use shm::caches::mark::{Mark, Scope};
 use shm::caches::table::Id;
 use shm::caches::Caches;
@@ -69,15 +69,14 @@ impl Owner {
 
     fn is_covered(&self, mark: &Mark, found: &Found) -> bool {
         let key = self.key_at(found.offset);
-        let has_type = found.meta.kind_code() == Kind::String as u8 || mark.scope == Scope::Clear;
-        let is_spared = || match mark.scope {
-            Scope::Values { prefix_bytes, .. } => may_be_reserved(
-                key.get(prefix_bytes as usize..).unwrap_or_default(),
-                self.value(&(*found).into()),
-            ),
-            _ => false,
+        let is_string = found.meta.kind_code() == Kind::String as u8 && !found.meta.is_part();
+        let is_spared = || {
+            let value = self.value(&(*found).into());
+            is_lock(key, value)
+                || matches!(mark.scope, Scope::Values { prefix_bytes, .. }
+                    if may_be_reserved(key.get(prefix_bytes as usize..).unwrap_or_default(), value))
         };
-        has_type && !found.meta.is_part() && !has_prefix(key) && mark.covers(key, self.map.stamp(found.offset)) && !is_spared()
+        is_string && !has_prefix(key) && mark.covers(key, self.map.stamp(found.offset)) && !is_spared()
     }
 
     /// Delete this entry if a `clear` or `delete_matching` that failed in an outage covers it. Returns whether it did.
