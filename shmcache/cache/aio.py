@@ -100,6 +100,7 @@ class Cache(BaseCache):
     async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = (), view: bool = False) -> None:
         """Store a value. Raise DataError if it cannot be serialized.
 
+        During an outage it raises, unless the old value can never be read again (docs/guides/cache.md).
         With `view=True`, the method `view` can return any object, such as a DataFrame, without a copy.
         """
         if view or type(tags) is not tuple or tags:

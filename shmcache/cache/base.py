@@ -47,7 +47,8 @@ class BaseCache:
         * `prefix`: precedes all keys, tags and locks.
         * `ttl`: the default TTL; None means no expiry.
         * `start`: whether to start a server if none runs. The default is true if there is no address.
-        * `when_down`: during an outage, "load" treats reads as misses and drops writes; "raise" raises.
+        * `when_down`: during an outage, "load" treats reads as misses, and drops the writes for which that is
+          safe; "raise" raises.
         * `pickle`: secret keys that sign pickled values, the newest first. The default is the variable
           `SHMCACHE_PICKLE_KEY`, or the file that `SHMCACHE_PICKLE_KEY_FILE` names.
         * `near`: over TCP, how many hot values this process keeps (docs/guides/near-cache.md).

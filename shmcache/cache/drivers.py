@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from .._engine import Reader, is_interrupt
 from ..client.core import NOT_READ, ClientCore
 from ..client.routing.exchange import Steps
+from ..client.routing.routes import LocalRoute
 from ..client.transport.turns import end_turn
 from ..errors import (
     DataError,
@@ -36,7 +37,7 @@ from .background import Command, start_thread
 from .background import run as run
 from .loading import exits
 from .near import note_sent
-from .outages.marks import mark_keys
+from .outages.marks import has_only_copy, mark_keys
 from .outages.outage import UNREACHED, is_outage, probe, slots_of
 from .outages.repair import repair_key, repair_overflow
 from .replica_sets.acks import (
@@ -353,17 +354,20 @@ class Driver(ABC):
         self.state.follow(self.client)
         await self.state.outage.note(self.client, error, began, map(key_of, commands))
 
-    def drop(self, names: Sequence[bytes], error: BaseException | None = None) -> None:
-        """A write of these keys has not reached the server, so their old values must not be read."""
+    def drop(self, names: Sequence[bytes], error: BaseException | None = None) -> bool:
+        """A write of these keys has not reached the server, so their old values must not be read.
+
+        Returns whether that is certain. A disk or another host may still have them when the marks are gone.
+        """
         state, client = self.state, self.client
         is_marked = mark_keys(client, state.prefix, names)
-        if not names or not (error is None or is_outage(error)):
-            return
-        if not is_marked or is_replicated(client):
+        is_marked_here = is_marked and not is_replicated(client)
+        if names and not is_marked_here and (error is None or is_outage(error)):
             # The worker that has to delete them may be on another host.
             tag_start = tag_key("", state.prefix)
             state.dropped.add(names, has_tags=not is_marked and any(name.startswith(tag_start) for name in names))
             self.start_repair()
+        return not names or (is_marked_here and isinstance(route := client._route, LocalRoute) and has_only_copy(route.instance))
 
     def drop_ttl(self, name: bytes, life_ms: int) -> None:
         """A new TTL has not reached the server. The value must not outlive it, and stays if it would not anyway."""

@@ -379,9 +379,9 @@ class Store:
         return True
 
     def _drop(self, names: Sequence[bytes], error: Exception) -> None:
-        """Go on without these writes, or raise their error, as `when_down` says."""
-        if is_outage(error):
-            self.driver.drop(names)
+        """Go on without these writes if `when_down` allows it, and their old values can never be read again."""
+        if not (is_outage(error) and self.driver.drop(names)):
+            raise error
         self.state.tolerate(error)
         self.state.counts["dropped"] += len(names)
 
@@ -413,9 +413,8 @@ class Store:
             if state.outage.down is not None and is_outage(error):
                 # Only a tag's shard may be down. The others delete their old values now, and need no marks.
                 deleted = await self.driver.each([("DEL", name) for name, _ in named])
-                self.driver.drop([named[at][0] for at in failed_at(deleted)])
-                state.tolerate(error)
-                state.counts["dropped"] += len(named)
+                self._drop(undeleted := [named[at][0] for at in failed_at(deleted)], error)
+                state.counts["dropped"] += len(named) - len(undeleted)
                 return [key for key, _ in pairs]
         except BaseException as error:
             self.note_failure([name for name, _ in named], error, began)

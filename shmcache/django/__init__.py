@@ -188,16 +188,17 @@ class Cache(RedisExtras):
         # Another caller's load has failed. Views expect the exception of their own function, such as Http404.
         return super().get_or_set(key, default, timeout, version)
 
+    @tolerant
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, xx: bool = False) -> bool:
         """As in django-redis, return whether the value was stored. With `nx` the key must be missing, and with `xx` present."""
         if nx or xx:
             return self.add(key, value, timeout, version) if nx else self._replace(key, value, timeout, version)
         return self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
-    @tolerant
     def _replace(self, key: Any, value: Any, timeout: Any, version: int | None) -> bool:
         return self._cache.replace(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
+    @tolerant
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """Store the values and return the keys that were not stored."""
         names = self._names(data, version)
@@ -334,7 +335,7 @@ class Cache(RedisExtras):
                 return call()
 
             try:
-                return await self._in_thread(name, rest if is_whole or function is _SET else tolerant(rest), self)
+                return await self._in_thread(name, rest if is_whole else tolerant(rest), self)
             except BaseException as error:
                 if function in (_SET, _DELETE) and not isinstance(error, Exception):
                     cache._threads.note_failure([cache._state.name(name)], error, began)

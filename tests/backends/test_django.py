@@ -142,9 +142,11 @@ def test_clear_leaves_other_keys(url, client):
     assert client.keys("*") == [b"foreign"]
 
 
-def test_a_site_goes_on_without_a_server(instance):
+def test_without_a_server_a_site_loads_its_values_and_cannot_set_them(instance):
+    """After a reboot, the instance may yet load the old value from disk."""
     cache = Cache(f"{instance.url}-gone", {"OPTIONS": {"timeout": 0.1, "MAX_ENTRIES": 5}})
-    assert cache.set_many({"key": 1}) == ["key"]
+    with pytest.raises(InstanceNotFound):
+        cache.set_many({"key": 1})
     assert cache.get_or_set("key", lambda: 2) == 2
 
 

@@ -81,8 +81,10 @@ def test_a_serializer_keeps_counters_and_may_refuse_a_value(instance):
 
 def test_without_a_server(instance):
     url = f"{instance.url}-gone"
-    assert ShmCache(url, timeout=0.1).set("key", 1) is False
-    assert region_at(url, timeout=0.1).get_or_create("key", lambda: 2) == 2
+    assert ShmCache(url, timeout=0.1).get("key") is None
+    assert region_at(url, timeout=0.1).backend.get_mutex("key").acquire()
+    with pytest.raises(InstanceNotFound):
+        ShmCache(url, timeout=0.1).set("key", 1)
     with pytest.raises(InstanceNotFound):
         region_at(url, timeout=0.1, when_down="raise").backend.get_mutex("key").acquire()
 

@@ -33,6 +33,10 @@ def keys_of(client, shard, prefix):
     return (key for key in map(str, count()) if shard_of[slot_of_key(prefix + key)] == shard)
 
 
+def dropping(cache):
+    return contextlib.nullcontext() if cache._state.is_local else pytest.raises(ShmcacheError)
+
+
 @pytest.mark.alone
 def test_a_stopped_worker_costs_only_its_own_writes(make, instance, client, prefix):
     cache = make(when_down="load", timeout=TIMEOUT_S)
@@ -41,13 +45,15 @@ def test_a_stopped_worker_costs_only_its_own_writes(make, instance, client, pref
     client.mset({prefix + key: "old" for key in (a, b, x, y)})
     assert wait_until(lambda: cache.get(x)) == "old"
     with stopped(instance.worker_pid(1)):
-        cache.set_many({a: "new", x: "new"})
+        with dropping(cache):
+            cache.set_many({a: "new", x: "new"})
         cache.set(b, "new")
-        cache.set(y, "new")
+        with dropping(cache):
+            cache.set(y, "new")
         assert cache.get_many([a, b, x, y]) == {a: "new", b: "new"}
         assert (cache.view(x), cache.ttl(x), cache.add(c, 1)) == (None, None, True)
         assert cache.get_or_compute_many([z, d], list) == {z: z, d: d}
-        assert client.exists(prefix + d) and cache.stats()["dropped"] == 3
+        assert client.exists(prefix + d) and cache.stats()["dropped"] == (3 if cache._state.is_local else 1)
     wait_until(lambda: cache._state.outage.down is None)
     assert (cache.get(x), cache.incr(y)) == (None, 1)
     wait_until(lambda: not client.exists(prefix + x), 30)
@@ -74,7 +80,8 @@ def writers_of(instance):
 
     def setter(one, write=None, read=None):
         def put(value):
-            one.set("k", value, tags=["t"] * (one is tagged))
+            with contextlib.suppress(*[ShmcacheError] * (not one._state.is_local)):
+                one.set("k", value, tags=["t"] * (one is tagged))
 
         return Writer(one, write or put, read or (lambda: one.get("k")), put)
 
@@ -147,7 +154,8 @@ def test_more_dropped_writes_than_the_list_holds(instance, client, prefix, monke
         client.mset({prefix + key: "old" for key in (*keys, untouched)})
         wait_until(lambda: cache.get(untouched))
         with stopped(instance.worker_pid(1)):
-            cache.set_many(dict.fromkeys(keys, "new"))
+            with pytest.raises(ShmcacheError):
+                cache.set_many(dict.fromkeys(keys, "new"))
             assert cache.get_many(keys) == {} and len(cache._state.dropped.versions) == 5
         wait_until(lambda: cache._state.outage.down is None)
         assert cache.get_many(keys) == {} and cache.incr(keys[-1]) == 1

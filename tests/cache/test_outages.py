@@ -1,5 +1,7 @@
 """A cache whose server is away."""
 
+import contextlib
+
 import pytest
 
 import shmcache
@@ -10,13 +12,22 @@ AWAY = (InstanceNotFound, Unavailable, CacheTimeout)
 
 
 def goes_on_alone(cache):
-    assert (cache.get("k", 0), cache.get_many(["k"]), cache.set("k", 1, tags=["t"])) == (0, {}, None)
-    assert (cache.add("k", 1), cache.touch("k", 1), cache.set("k", object())) == (False, False, None)
+    assert (cache.get("k", 0), cache.get_many(["k"])) == (0, {})
+    assert (cache.add("k", 1), cache.touch("k", 1)) == (False, False)
+    for value, tags in ((1, ["t"]), (object(), ())):
+        with pytest.raises(AWAY):
+            cache.set("k", value, tags=tags)
     assert cache.get_or_compute("k", lambda: 2, tags=["t"]) == 2
     assert cache.get_or_compute_many([1, 2], list) == {1: 1, 2: 2}
     for needed in (cache.delete, cache.delete_tag, cache.incr, lambda name: cache.lock(name).__enter__()):
         with pytest.raises(AWAY):
             needed("k")
+
+
+def stores(cache, key):
+    with contextlib.suppress(*AWAY):
+        cache.set(key, 1)
+    return cache.get(key)
 
 
 def test_an_instance_that_never_ran(caplog):
@@ -33,7 +44,7 @@ def test_an_instance_that_never_ran(caplog):
 def test_an_instance_that_stops_and_comes_back():
     with running_instance() as instance, shmcache.Cache(instance.url, timeout=0.1) as local, shmcache.Cache(instance.tcp, timeout=0.1) as remote:
         for cache in (local, remote):
-            wait_until(lambda cache=cache: cache.set("k", "before") or cache.get("k"))
+            wait_until(lambda cache=cache: stores(cache, "k"))
         instance.stop()
         for cache in (local, remote):
             goes_on_alone(cache)
@@ -41,4 +52,4 @@ def test_an_instance_that_stops_and_comes_back():
             assert not any(map(cache.get, range(2000)))
         instance.start()
         for cache in (local, remote):
-            wait_until(lambda cache=cache: cache.set(id(cache), 1) or cache.get(id(cache)), 30)
+            wait_until(lambda cache=cache: stores(cache, id(cache)), 30)

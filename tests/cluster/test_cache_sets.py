@@ -326,7 +326,8 @@ def test_an_outage_concerns_only_its_set(caches, cluster, way, silent):
     with permit, stopped(cluster.sets[silent].primary().child_pid("router")):
         assert cache.get_many([kept, lost, tagged]) == {kept: "old"}
         began = time.monotonic()
-        cache.set_many({kept: "new", lost: "new"})
+        with pytest.raises((Unavailable, CacheTimeout)):
+            cache.set_many({kept: "new", lost: "new"})
         assert (cache.get_or_compute(lost, lambda: "loaded"), cache.get(tagged)) == ("loaded", None)
         assert (cache.get(kept), rival.get(kept)) == ("new", "new")
         with cache.lock(caches.name_in(healthy, "lock:")):

@@ -1,6 +1,7 @@
 """A write that was dropped in one process hides the old value from all others, and from the next server."""
 
 import asyncio
+import contextlib
 import mmap
 import os
 import time
@@ -132,7 +133,8 @@ def test_a_call_that_brings_no_news_costs_no_value(instance, make, way):
     other.set_many(kept | {"shortened": 1, "replaced": 1}, ttl=600)
     other.set("endless", 1, ttl=None)
     instance.kill()
-    cache.set("replaced", 2)
+    with contextlib.suppress(shmcache.errors.ShmcacheError):
+        cache.set("replaced", 2)
     for call, key in [(cache.pop, "popped"), (cache.incr, "counter")]:
         with pytest.raises(Unavailable):
             call(key)
@@ -209,7 +211,8 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
         remote.get_or_compute("computed", lambda: "old", ttl=600)
         wait_equal(primary, replica)
         primary.stop()
-        writer.set_many({"key": "new", "computed": "new"})
+        with pytest.raises(shmcache.errors.ShmcacheError):
+            writer.set_many({"key": "new", "computed": "new"})
         with pytest.raises(shmcache.errors.ShmcacheError):
             writer.delete_tag("tag", "lasting")
         writer.close()
@@ -317,7 +320,8 @@ def test_callers_end_an_outage_without_any_thread(instance, monkeypatch):
         async with shmcache.aio.Cache(instance.tcp, timeout=0.5) as cache:
             fill(instance.url, dict.fromkeys([*keys, "untouched"], 1))
             instance.kill()
-            await cache.set_many(dict.fromkeys(keys, 2))
+            with pytest.raises(shmcache.errors.ShmcacheError):
+                await cache.set_many(dict.fromkeys(keys, 2))
             instance.start()
             with shmcache.connect(instance.url) as client:
                 while not await cache.get("untouched") or client.exists(*keys):

@@ -10,8 +10,8 @@ from ...client.core import ClientCore
 from ...client.routing.routes import LocalRoute
 from ...errors import ShmcacheError
 from ...limits import OUTAGE_PROBE_S
-from ...protocol.shm.names import caches_name
-from ...protocol.shm.regions import opened
+from ...protocol.shm.names import caches_name, persistence_name, region_name, replication_name
+from ...protocol.shm.regions import opened, owner_of
 from ..encoding.reserved import TAG
 from .outage import is_outage
 
@@ -32,6 +32,13 @@ def mark_keys(client: ClientCore, prefix: bytes, names: Iterable[bytes]) -> bool
     """False if this host has no caches region for the client's instance."""
     keys = [(name, name.startswith(prefix + TAG)) for name in names]
     return _mark(client, partial(_engine.mark_keys, keys=keys, all=escaped(prefix) + b"*"))
+
+
+def has_only_copy(instance: str) -> bool:
+    """Whether the instance's data exist nowhere but in this host's shared memory, beside its marks."""
+    # A stop removes the data regions first, so in this order their presence confirms the others' absence.
+    has_others = any(owner_of(name(instance)) is not None for name in (persistence_name, replication_name))
+    return not has_others and owner_of(region_name(instance, 0, "data")) is not None
 
 
 def mark_clear(client: ClientCore, prefix: bytes) -> None:
