@@ -15,9 +15,12 @@ import shmcache.django
 from shmcache.cachelib import ShmCache
 from shmcache.errors import Unavailable
 from shmcache.limits import NEAR_STALE_S_MAX
+from tests.outages import oracle
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+from tests.support.seeds import run_seed
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
 LIBRARY = "#!lua name=kept\nredis.register_function('kept', function() return 1 end)"
@@ -152,3 +155,21 @@ def test_backends_pause_during_a_failover_and_miss_without_a_primary(etcd):
         assert brief.get_or_set("before", lambda: 3) == 3
         with pytest.raises((Unavailable, TimeoutError)):
             brief.delete("before")
+
+
+@pytest.mark.timeout(900)
+def test_no_old_value_returns_after_a_failover(etcd):
+    @contextlib.contextmanager
+    def failover():
+        primary, _ = nodes.settle()
+        nodes.kill_host(primary)
+        yield
+        nodes.primary(other_than=primary)
+        nodes.start(primary)
+        nodes.settle()
+
+    with replica_set(etcd, (1, 1), ack="standby") as nodes:
+        addresses = [node.tcp for node in nodes.settle()]
+        failovers = (failover() for _ in range(scaled(1, 10)))
+        findings, counts = oracle.run_without_marks([addresses], failovers, run_seed(), calls=60)
+    assert not findings and counts["failed writes"] and counts["hits"]

@@ -4,6 +4,9 @@ all other values stay (`bystanders.py`).
 Each key has a source, which a writer raises before it tells the cache. Once that call has ended, however
 it has, the new number is the key's floor. A reader takes the floor, and then must not get less.
 
+With TCP clients, reboots or failovers, marks do not suffice. There only a call that has returned normally
+raises the floor.
+
     python -m tests.outages.oracle --rounds 20 --seed 84
 """
 
@@ -23,7 +26,7 @@ import time
 import shmcache
 from shmcache.errors import ShmcacheError
 from tests.outages.bystanders import Bystanders
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import remove_objects, role_of, running_instance, wait_until
 from tests.support.signals import stopped
 
 KEYS, ACTORS, TIMEOUT_S = 6, 4, 0.4
@@ -107,10 +110,11 @@ def _ways(url):
 
 
 class Shared:
-    def __init__(self, folder):
+    def __init__(self, folder, has_marks):
+        self.has_marks = has_marks
         self.sources, self.floors = (PROCESSES.RawArray("q", 32 * KEYS) for _ in range(2))
         self.counts = PROCESSES.RawArray("q", (ACTORS + 1) * len(COUNTS))
-        self.keeps_hits, self.is_down, self.is_over = (PROCESSES.RawValue("q") for _ in range(3))
+        self.keeps_hits, self.is_down, self.is_over, self.exits = (PROCESSES.RawValue("q") for _ in range(4))
         self.findings, self.lock_path = PROCESSES.SimpleQueue(), os.path.join(folder, "locks")
 
     def count(self, actor, name):
@@ -123,6 +127,7 @@ class Shared:
 def _act(url, shared, actor, seed, calls):
     """It ends without any clean-up after so many calls."""
     logging.disable()
+    exits = shared.exits.value
     chance, (cache, ways), reported = random.Random(seed), _ways(url), set()
     numbered, is_attached = list(enumerate(ways.items())), False
     locks = os.open(shared.lock_path, os.O_RDWR | os.O_CREAT)
@@ -140,14 +145,18 @@ def _act(url, shared, actor, seed, calls):
                 fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, at)
                 shared.sources[at] += 1
                 try:
-                    way.write(key, shared.sources[at])
+                    has_effect = way.write(key, shared.sources[at]) is not False or name != "touch"
                 except ShmcacheError:
                     shared.count(actor, "failed writes")
-                shared.floors[at] = shared.sources[at]
+                    has_effect = False
+                if has_effect or shared.has_marks:
+                    shared.floors[at] = shared.sources[at]
                 shared.count(actor, "writes")
                 fcntl.lockf(locks, fcntl.LOCK_UN, 1, at)
             continue
         floor, loads, round_number = shared.floors[at], [], shared.keeps_hits.value
+        if shared.exits.value != exits:
+            break
         with contextlib.suppress(ShmcacheError):
             found = way.read(key, lambda at=at, loads=loads: loads.append(0) or shared.sources[at])
             if found is not None and found < floor:
@@ -174,21 +183,21 @@ def _fault(instance, name, chance):
         yield
         instance.wait_healed(shard, generation)
     else:
-        instance.kill() if name == "kill" else instance.stop()
+        children = instance.child_pids()
+        instance.kill() if name in ("kill", "reboot") else instance.stop()
         yield
+        if name == "reboot":
+            wait_until(lambda: not any(map(role_of, children)))
+            remove_objects(instance.name)
         is_changed = name == "change the worker count"
         instance.start(**{"workers": 7 - instance.options["workers"]} if is_changed else {})
 
 
-def run(faults, seed, calls=150):
-    """The findings, and counts. Each outage, and each time between two, lasts for so many writes."""
-    chance, findings = random.Random(seed), collections.Counter()
-    with (
-        tempfile.TemporaryDirectory(prefix="shmc-") as folder,
-        running_instance(workers=4, ephemeral=False, worker_timeout=0) as instance,
-        contextlib.closing(Bystanders(instance, TIMEOUT_S, lambda one: findings.update([one]))) as bystanders,
-    ):
-        shared, actors = Shared(folder), {}
+@contextlib.contextmanager
+def _actors(urls, has_marks, chance, calls, findings):
+    """Yields the shared state, and a function that waits for so many more writes."""
+    with tempfile.TemporaryDirectory(prefix="shmc-") as folder:
+        shared, actors = Shared(folder, has_marks), {}
 
         def has_written(goal):
             for actor in range(ACTORS):
@@ -196,7 +205,7 @@ def run(faults, seed, calls=150):
                     assert actor not in actors or actors[actor].exitcode == 0
                     # The first two stay, and the others are writers that exit.
                     lasts = range(1 << 60 if actor < 2 else chance.randrange(200, 1500))
-                    arguments = instance.url, shared, actor, chance.random(), lasts
+                    arguments = urls[actor % len(urls)], shared, actor, chance.random(), lasts
                     (process := PROCESSES.Process(target=_act, args=arguments, daemon=True)).start()
                     actors[actor] = process
             while not shared.findings.empty():
@@ -207,35 +216,77 @@ def run(faults, seed, calls=150):
             goal = shared.total("writes") + calls
             wait_until(lambda: has_written(goal), 180, "writes")
 
-        with shmcache.connect(instance.url) as client:
-            client.set("c:untouched", 1)
         try:
-            for number, name in enumerate(faults, 1):
-                go_on()
-                # Readers have to leave the regions that a change of the worker count replaces.
-                shared.keeps_hits.value = 0 if name == "change the worker count" else number
-                bystanders.store(number)
-                go_on()
-                with _fault(instance, name, chance):
-                    shared.is_down.value = 1
-                    bystanders.call(number, floods=number % 3 == 2)
-                    go_on()
-                    shared.is_down.value = 0
-                bystanders.check(number)
+            yield shared, go_on
             go_on()
         finally:
             shared.is_over.value = 1
             for process in actors.values():
                 process.join(30)
                 process.kill()
-        return dict(findings), {name: shared.total(name) for name in COUNTS}
+
+
+def run(faults, seed, calls=150):
+    """The findings, and counts. Each outage, and each time between two, lasts for so many writes."""
+    chance, findings = random.Random(seed), collections.Counter()
+    with (
+        running_instance(workers=4, ephemeral=False, worker_timeout=0) as instance,
+        contextlib.closing(Bystanders(instance, TIMEOUT_S, lambda one: findings.update([one]))) as bystanders,
+        _actors([instance.url], True, chance, calls, findings) as (shared, go_on),
+    ):
+        with shmcache.connect(instance.url) as client:
+            client.set("c:untouched", 1)
+        for number, name in enumerate(faults, 1):
+            go_on()
+            # Readers have to leave the regions that a change of the worker count replaces.
+            shared.keeps_hits.value = 0 if name == "change the worker count" else number
+            bystanders.store(number)
+            go_on()
+            with _fault(instance, name, chance):
+                shared.is_down.value = 1
+                bystanders.call(number, floods=number % 3 == 2)
+                go_on()
+                shared.is_down.value = 0
+            bystanders.check(number)
+    return dict(findings), {name: shared.total(name) for name in COUNTS}
+
+
+def run_without_marks(urls, outages, seed, calls=150):
+    """As `run`, for clients of these addresses. `outages` are context managers."""
+    findings = collections.Counter()
+    with shmcache.connect(urls[-1], timeout=60) as client:
+        client.set("c:untouched", 1)
+        with _actors(urls, False, random.Random(seed), calls, findings) as (shared, go_on):
+            for outage in outages:
+                go_on()
+                with outage:
+                    # No local client survives a reboot, and no writer stays to repair its failed writes.
+                    shared.exits.value += 1
+                    go_on()
+                    shared.exits.value += 1
+        if client.get("c:untouched") != b"1":
+            findings["a value that nobody has written is lost"] += 1
+    return dict(findings), {name: shared.total(name) for name in COUNTS}
+
+
+def run_with_reboots(faults, seed, calls=150):
+    with (
+        tempfile.TemporaryDirectory(prefix="shmc-") as folder,
+        running_instance(workers=2, ephemeral=False, data_dir=folder, aof="always") as instance,
+    ):
+        outages = (_fault(instance, name, random.Random(seed)) for name in faults)
+        return run_without_marks([instance.url, instance.tcp], outages, seed, calls)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--reboots", action="store_true", help="with a data directory and TCP clients")
     given = parser.parse_args()
-    found, counts = run(FAULTS * given.rounds, given.seed)
+    if given.reboots:
+        found, counts = run_with_reboots(("reboot", "kill", "stop") * given.rounds, given.seed)
+    else:
+        found, counts = run(FAULTS * given.rounds, given.seed)
     print(counts, *[f"{count} x {text}" for text, count in found.items()] or ["no findings"], sep="\n")
     raise SystemExit(bool(found))

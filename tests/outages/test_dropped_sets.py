@@ -12,8 +12,11 @@ from shmcache.cachelib import ShmCache
 from shmcache.django import Cache as DjangoCache
 from shmcache.errors import InstanceNotFound, Unavailable
 from tests.backends.test_django_extras import _django  # noqa: F401
+from tests.outages import oracle
 from tests.outages.conftest import TIMEOUT_S
 from tests.support.instance import running_instance, wait_until
+from tests.support.seeds import run_seed
+from tests.support.tiers import scaled
 
 OUTAGE = (Unavailable, TimeoutError, InstanceNotFound)
 
@@ -64,6 +67,15 @@ def test_a_dropped_set_raises_unless_its_mark_lasts_as_long_as_the_data(copy, fa
         getattr(node, fault)()
         # The first call of a cache meets the outage, and the later ones know of it.
         assert {name: succeeds(write) for name, write in ways.items()} == dict.fromkeys(ways, copy == "none")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_no_old_value_returns_after_a_reboot_or_a_tcp_writer_s_exit():
+    findings, counts = oracle.run_with_reboots(
+        scaled(["reboot"], ["reboot", "kill", "stop"] * 4), run_seed(), calls=60
+    )
+    assert not findings and counts["failed writes"] and counts["hits"]
 
 
 def test_loads_do_not_raise_and_django_can_ignore_the_error(instance, make):
