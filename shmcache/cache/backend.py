@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Any, Final, cast
 from urllib.parse import quote
 
+from ..client.routing.projects import deployed_path
 from ..client.routing.url import Url
 from ..errors import (
     ConfigError,
@@ -43,16 +44,17 @@ def seal_keys(secrets: Iterable[object]) -> list[bytes]:
     return [hmac.digest(secret, _SEAL_PURPOSE, "sha256") for secret in given]
 
 
-def namespace(framework: str, key_prefix: str | None, url: Url | None = None, home: str = "") -> str:
+def namespace(framework: str, key_prefix: str | None, url: Url | None = None, home: str = "", data_dir: object = None) -> str:
     """The prefix of a backend's keys. No prefix begins with another, so `clear` stays within it.
 
-    Applications that name neither an instance nor a prefix meet in the user's own instance without knowing of
-    each other. There `home`, the application's path, keeps them apart.
+    Applications that name neither an instance nor a prefix may share a project or a data directory. There
+    `home`, the application's path, keeps them apart. The keys in a data directory have its real path.
     """
     if not isinstance(key_prefix, str | None):
         raise ConfigError(f"a key prefix must be a str, not {type(key_prefix).__name__}")
     if home and not (key_prefix or url or os.environ.get("SHMCACHE_URL")):
-        key_prefix = hashlib.sha256(os.fsencode(os.path.realpath(home))).hexdigest()[:12]
+        resolve = os.path.realpath if data_dir or os.environ.get("SHMCACHE_DATA_DIR") else deployed_path
+        key_prefix = hashlib.sha256(os.fsencode(resolve(home))).hexdigest()[:12]
     return f"{framework}:{quote(key_prefix or '')}:"
 
 
