@@ -21,6 +21,7 @@ from ..cache.state import MISSING, UNSURE
 from ..cache.store import Store
 from ..cache.sync import Cache as FullCache
 from ..client.routing.isolation import address_of, in_memory
+from ..client.routing.projects import Namespace, created_for
 from ..client.routing.url import Url
 from ..client.transport.turns import end_turn, is_turn_over
 from ..errors import CacheTimeout, ConfigError, LoadFailed
@@ -50,6 +51,12 @@ def _home() -> str:
     """The folder of the settings module; without one, of the main script."""
     module = sys.modules.get(os.environ.get(ENVIRONMENT_VARIABLE, "__main__"))
     return os.path.dirname(getattr(module, "__file__", None) or "")
+
+
+def _site() -> Namespace | None:
+    """The module that stands for the project. A site without a settings module has its URLs."""
+    name = getattr(settings, "SETTINGS_MODULE", None) or getattr(settings, "ROOT_URLCONF", None)
+    return getattr(sys.modules.get(name or ""), "__dict__", None)
 
 
 def _is_in_tests() -> bool:
@@ -84,7 +91,9 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
     identity = repr((location, key_prefix, options, secrets, is_in_tests))
     if identity not in _shared:
         arguments: dict[str, Any] = {
-            "prefix": namespace("django", key_prefix, location, _home()),
+            "prefix": namespace(
+                "django", key_prefix, location, _home(), cache_arguments(options).get("data_dir")
+            ),
             "pickle": seal_keys(secrets),
             **cache_arguments(options),
         }
@@ -93,7 +102,8 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
             if is_in_tests:
                 # Tests have a database of their own, so their cached rows must not mix with the site's.
                 url, arguments["ack"] = in_memory(address_of(url)), None
-            _shared.setdefault(identity, BackendCache(url, **arguments))
+            with created_for(_site()):
+                _shared.setdefault(identity, BackendCache(url, **arguments))
         except (ConfigError, TypeError) as error:
             remedy = ". Remove or correct them in OPTIONS" if isinstance(error, TypeError) else ""
             raise ImproperlyConfigured(f"shmcache: {error}{remedy}") from error
