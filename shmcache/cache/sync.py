@@ -1,16 +1,17 @@
 """The cache for threads."""
 
-import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.blocking import Client
+from ..client.routing.projects import created_for, current_project, is_application
 from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl, TtlOf
 from .base import BaseCache
 from .checks import check
 from .drivers import run
 from .encoding.keys import key_from
+from .fingerprints.functions import globals_of
 from .holds import BlockingLock, BlockingSemaphore
 from .listing import key_scan, next_keys, remaining_ttl
 from .loading.loads import compute, compute_many
@@ -249,7 +250,16 @@ class Cache(BaseCache):
         return True
 
 
-_default = functools.cache(Cache)
+_defaults: dict[str, Cache] = {}
+"""By project."""
+
+
+def _default(function: Any) -> Cache:
+    module = globals_of(function.fget if isinstance(function, property) else function)
+    with created_for(module if is_application(module) else None):
+        if (project := current_project()) not in _defaults:
+            _defaults.setdefault(project, Cache())
+    return _defaults[project]
 
 
 @overload
@@ -261,5 +271,7 @@ def cached(ttl: Ttl, /, *, key: KeyOption = None, **how: Unpack[MemoizeOptions])
 @overload
 def cached(*, ttl: Ttl | TtlOf[Any] = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Decorator: ...
 def cached(ttl_or_function: Any = DEFAULT, /, *, ttl: Any = DEFAULT, key: KeyOption = None, **how: Unpack[MemoizeOptions]) -> Any:
-    """Like `Cache.memoize`, on a default `Cache()` that all such functions share."""
-    return _default().memoize(ttl_or_function, ttl=ttl, key=key, **how)
+    """Like `Cache.memoize`, on a default `Cache()` that all such functions of a project share."""
+    if callable(ttl_or_function) or isinstance(ttl_or_function, classmethod | property):
+        return _default(ttl_or_function).memoize(ttl_or_function, ttl=ttl, key=key, **how)
+    return lambda function: _default(function).memoize(ttl_or_function, ttl=ttl, key=key, **how)(function)

@@ -174,7 +174,7 @@ def test_the_ttl_of_memoize_may_depend_on_the_result(local, monkeypatch):
     async def echo(name):
         return name
 
-    monkeypatch.setattr(shmcache.cache.sync, "_default", lambda: local)
+    monkeypatch.setattr(shmcache.cache.sync, "_default", lambda _: local)
     for call in (
         local.memoize(ttl=TTLS.get, key="k:{name}")(lambda name: name),
         shmcache.cached(lambda name: name, ttl=TTLS.get, key="k:{name}").refresh,
