@@ -28,9 +28,9 @@ _SELECTION: Final = """\
 ## Selecting the instance
 
 A command finds its instance by a `NAME` argument, `--name` or `--url`, then by `SHMCACHE_URL`, then by the
-[default search](../guides/auto-start.md#which-instance). Without a name, `status` and `doctor` cover all
-instances of the host; `status` also obeys `SHMCACHE_URL`. Options may come before or after arguments, and
-`--url` also before the command. Everything after `--` is an argument.
+[default search](../guides/auto-start.md#which-instance). Without a name, `doctor` covers all instances
+of the host. So does `status`, unless `SHMCACHE_URL` is set or the project's instance runs. Options may come
+before or after arguments, and `--url` also before the command. Everything after `--` is an argument.
 
 As in redis-cli, `-n DATABASE` comes before the first argument. There, redis-cli's other options are refused
 with our equivalent. Other words with one dash, and negative numbers, are data.

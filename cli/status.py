@@ -14,8 +14,8 @@ from shmcache.protocol.releases import OLDEST_PEER, TOO_OLD, full_restart
 from shmcache.protocol.shown import shown
 from shmcache.protocol.wire.channels import seen_from
 
-from .common.connection import ControlChannel, call_supervisor
-from .common.instance import InstanceOrAll, named_by_variable
+from .common.connection import ControlChannel, call_supervisor, note_choice
+from .common.instance import InstanceOrAll, named_by_variable, running_here
 from .common.options import Json
 from .common.progress import progress_line
 
@@ -279,10 +279,11 @@ def status(
     name: InstanceOrAll = None,
     as_json: Json = False,
 ) -> None:
-    """Show the instances on this host with their processes, shards, memory and endpoints."""
+    """Show this project's instance, or else all on this host, with their processes, shards, memory and endpoints."""
     from shmcache.server.supervisor import regions
 
-    chosen = name or named_by_variable()
+    if not (chosen := name or named_by_variable()) and (chosen := running_here()):
+        note_choice(chosen)
     names = [chosen] if chosen else sorted({item.instance for item in regions.list_objects()})
     found = [describe(each, time.time()) for each in names]
     if as_json:

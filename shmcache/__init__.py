@@ -4,7 +4,7 @@ import shmcache
 cache = shmcache.Cache()              # Python values; starts a server if none runs
 cache.get_or_compute("user:7", load_user, ttl=60)
 
-client = shmcache.connect()           # Redis' commands
+client = shmcache.connect(start=True)  # Redis' commands
 client.set("greeting", "hello", ex=60)
 client.get("greeting")                # b"hello", read from shared memory
 """

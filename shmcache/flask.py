@@ -1,6 +1,7 @@
 """A backend for Flask-Caching: `CACHE_TYPE = "shmcache.flask.Cache"` (docs/guides/backends.md)."""
 
 import os
+import sys
 from functools import cached_property
 from typing import Any, Final, Self
 
@@ -12,6 +13,7 @@ from flask import Flask
 
 from .cache.backend import BackendCache, namespace, seal_keys
 from .cachelib import ShmCache
+from .client.routing.projects import created_for
 
 __all__ = ["Cache"]
 
@@ -33,8 +35,10 @@ class Cache(ShmCache, BaseCache):
         url = args[0] if args else options.pop("url", config.get("CACHE_SHMCACHE_URL"))
         key_prefix = options.pop("key_prefix", config.get("CACHE_KEY_PREFIX"))
         home = os.path.join(app.root_path, app.name.rpartition(".")[2])
-        options.setdefault("prefix", namespace("flask", None if key_prefix == _UNSET_PREFIX else key_prefix, url, home))
-        backend = cls(url or None, *args[1:], **options)
+        key_prefix = None if key_prefix == _UNSET_PREFIX else key_prefix
+        options.setdefault("prefix", namespace("flask", key_prefix, url, home, options.get("data_dir")))
+        with created_for(getattr(sys.modules.get(app.import_name), "__dict__", None)):
+            backend = cls(url or None, *args[1:], **options)
         backend._sealing_app = None if "pickle" in options else app
         return backend
 

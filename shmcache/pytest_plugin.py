@@ -1,14 +1,19 @@
-"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it."""
+"""The pytest plugin (docs/guides/testing.md). It gives each run an auto-started instance of its own."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
+from .protocol.shm.runs import begin_run, end_run
+
 if TYPE_CHECKING:
+    from multiprocessing.forkserver import ForkServer
+
     from .cache.sync import Cache
     from .testing import Clock
 
@@ -35,6 +40,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _isolate(config: pytest.Config) -> None:
+    config.add_cleanup(partial(end_run, begin_run()))
     if config.getini(_ISOLATE):
         from . import errors, testing
 
@@ -99,9 +105,23 @@ def _shmcache_session_server(pytestconfig: pytest.Config) -> Iterator[str]:
         del pytestconfig.stash[_SERVER]
 
 
+@pytest.fixture(scope="session")
+def _shmcache_fork_server() -> ForkServer:
+    """A fork server keeps the environment in which it started, so tests with SHMCACHE_URL need their own."""
+    from multiprocessing import forkserver
+
+    server = forkserver.ForkServer()
+    server.set_forkserver_preload(vars(forkserver)["_forkserver"]._preload_modules)
+    return server
+
+
 @pytest.fixture
-def shmcache_server(_shmcache_session_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
+def shmcache_server(
+    _shmcache_session_server: str, _shmcache_fork_server: ForkServer, monkeypatch: pytest.MonkeyPatch
+) -> str:
     """The URL of a real server without keys. SHMCACHE_URL names it during the test."""
     _empty(_shmcache_session_server)
     monkeypatch.setenv("SHMCACHE_URL", _shmcache_session_server)
+    for name in ("connect_to_new_process", "ensure_running", "set_forkserver_preload"):
+        monkeypatch.setattr(f"multiprocessing.forkserver.{name}", getattr(_shmcache_fork_server, name))
     return _shmcache_session_server

@@ -18,12 +18,14 @@ except ImportError as error:
     ) from error
 
 from .cache.arguments import Seconds, milliseconds
-from .cache.fingerprints.functions import calling_project, fingerprint_of
+from .cache.fingerprints.functions import fingerprint_of
 from .cache.outages.guarded import AsyncGuardedClient, GuardedClient
 from .client.routing import isolation
+from .client.routing.projects import current_project
 from .client.routing.url import MEMORY
 from .errors import ConfigError, DataError, ShmcacheError
 from .limits import CACHE_BATCH_KEYS, CLIENT_TIMEOUT_S
+from .protocol.shm.runs import run_instance
 from .protocol.shm.search import limits_instance
 
 __all__ = ["AsyncStorage", "Storage"]
@@ -50,7 +52,11 @@ def _automatic_url() -> str:
     cache_url = isolation.address_of(None, starts=True) or ""
     if cache_url.startswith(f"shm://{isolation.TEST_SERVER}"):
         return cache_url
-    return (MEMORY if cache_url.startswith(MEMORY) else "shm://") + limits_instance()
+    return MEMORY + limits_instance() if cache_url.startswith(MEMORY) else _started_url()
+
+
+def _started_url() -> str:
+    return f"shm://{run_instance() or limits_instance()}"
 
 
 def _settings(
@@ -70,8 +76,8 @@ def _settings(
     url = uri.removeprefix("async+").removeprefix("shm+")
     if url.startswith(_AUTOMATIC) and not url.removeprefix(_AUTOMATIC).strip("/"):
         url = _automatic_url()
-        key_prefix = key_prefix or fingerprint_of(calling_project()).hex()[:12]
-    arguments = {"url": url, "timeout": timeout_s, "start": url == f"shm://{limits_instance()}"}
+        key_prefix = key_prefix or fingerprint_of(run_instance() or current_project()).hex()[:12]
+    arguments = {"url": url, "timeout": timeout_s, "start": url == _started_url()}
     # Quoted, a prefix is no pattern, no hash tag, and not the start of another prefix.
     return f"limits:{quote(key_prefix or '')}:", arguments
 

@@ -3,8 +3,6 @@
 import contextlib
 import inspect
 import os
-import signal
-import time
 from collections.abc import Callable, Iterator
 from functools import update_wrapper
 from typing import Any, TypeVar, cast
@@ -19,9 +17,7 @@ from .client.blocking import connect
 from .client.routing import isolation
 from .client.routing.memory import MemoryInstance, memory_instances
 from .errors import ConfigError, Unsupported
-from .limits import START_WAIT_S_MAX
-from .protocol.clock import real_seconds
-from .protocol.shm.presence import is_running
+from .protocol.shm.runs import discard
 
 __all__ = ["Clock", "disabled", "isolate", "reset", "temporary_server"]
 
@@ -135,18 +131,7 @@ def temporary_server() -> Iterator[str]:
     with mock.patch.dict(os.environ, plain | {"SHMCACHE_IDLE_TIMEOUT": "5s"}, clear=True):
         client = connect(f"shm://{name}", start=True)
     with client:
-        assert client.attachment is not None
-        directory = client.attachment.directory
         try:
             yield f"shm://{name}"
         finally:
-            _stop(name, directory.snapshot().supervisor_pid)
-
-
-def _stop(name: str, pid: int) -> None:
-    if is_running(name):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGTERM)
-    until = real_seconds() + START_WAIT_S_MAX
-    while is_running(name) and real_seconds() < until:
-        time.sleep(0.01)
+            discard(name)

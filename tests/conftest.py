@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from shmcache._engine import HAS_ASSERTIONS
+from shmcache.protocol.shm.runs import RUN_VARIABLE
 from tests.support import preloaded
 from tests.support.hypothesis_profile import load_hypothesis_profile
 from tests.support.programs import program_or_skip
@@ -60,6 +61,12 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)
     with config.pluginmanager.getplugin("capturemanager").global_and_fixture_disabled():
         config.stash[_stderr] = os.dup(2)
+
+
+def pytest_sessionstart() -> None:
+    """The programs that tests start stand for a user's applications and shells, not for parts of a test run."""
+    for name in (RUN_VARIABLE, "PYTEST_VERSION"):
+        os.environ.pop(name, None)
 
 
 def pytest_report_header() -> str:

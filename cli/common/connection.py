@@ -50,9 +50,10 @@ _IN_PROCESS = "a memory:// cache is inside one Python process, so no command can
 def parse_target(url: str | None) -> Target:
     """Raises ConfigError for anything but shm://NAME, tcp://HOST:PORT and a bare instance name."""
     if not url:
+        from shmcache.client.routing.projects import working_project
         from shmcache.protocol.shm.search import find_running
 
-        return Target(find_running(), None)
+        return Target(find_running(working_project()), None)
     scheme, separator, rest = url.partition("://")
     if not separator:
         return Target(url, None)
@@ -90,23 +91,25 @@ def open_client(url: str | None, timeout: float, database: int = 0) -> Any:
     import shmcache
 
     if not url:
-        _note_choice()
+        url = str(parse_target(None).instance)
+        note_choice(url)
     elif url.startswith("memory://"):
         raise ConfigError(_IN_PROCESS)
     return shmcache.connect(client_url(url), timeout=timeout, db=database)
 
 
-def _note_choice() -> None:
+def note_choice(instance: str) -> None:
     """Say on stderr which instance a command without an address uses, if others run too."""
     from shmcache.protocol.shm.directory import listed_instances, named
     from shmcache.protocol.shm.presence import is_running
-    from shmcache.protocol.shm.search import find_running, own_instance
 
-    running, chosen = list(filter(is_running, listed_instances())), find_running()
-    if chosen in running and len(running) > 1:
-        kind = "the auto-started instance" if chosen == own_instance() else "instance"
-        others = named([name for name in running if name != chosen])
-        print(f"shmcache: using {kind} {chosen!r}; also running: {others} (select one with --name)", file=sys.stderr)
+    running = list(filter(is_running, listed_instances()))
+    if instance in running and len(running) > 1:
+        others = named([name for name in running if name != instance])
+        print(
+            f"shmcache: using instance {instance!r}; also running: {others} (select one with --name)",
+            file=sys.stderr,
+        )
 
 
 def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: float) -> None:

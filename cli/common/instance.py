@@ -1,7 +1,7 @@
 """The instance that a command works on, chosen in the same ways for every command:
 
 NAME behind the command, where nothing else can stand there; `--name NAME`; `--url URL` before or behind the command; else the
-variable SHMCACHE_URL; else the instance `default`, or the user's own if only that runs.
+variable SHMCACHE_URL; else the instance of the current directory's project, `default`, or the only one that runs.
 
 A command declares a parameter of one of the types below. `add_choice` replaces it by the arguments and options that people type, so that no
 command reads them itself.
@@ -18,7 +18,7 @@ import typer
 
 from shmcache.errors import ConfigError
 
-from .connection import VARIABLE, chosen, parse_target
+from .connection import DEFAULT_INSTANCE, VARIABLE, chosen, parse_target
 from .declarations import CONTEXT, all_commands, declare, keyword
 
 
@@ -47,7 +47,7 @@ _URL_OPTION: Final = Annotated[
     typer.Option(
         "--url",
         "-u",
-        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT, with commas between a cluster's nodes. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
+        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT, with commas between a cluster's nodes. Default: {VARIABLE}, then this project's instance, shm://default, or the only one that runs.",
         show_default=False,
     ),
 ]
@@ -59,11 +59,25 @@ def named_by_variable() -> str | None:
     return parse_target(url).instance if url else None
 
 
+def running_here() -> str | None:
+    """The instance of the current directory's project; None unless it runs."""
+    from shmcache.client.routing.projects import working_project
+    from shmcache.protocol.shm.presence import is_running
+    from shmcache.protocol.shm.search import instance_here
+
+    return name if is_running(name := instance_here(working_project())) else None
+
+
 def local_name(command: str, url: str | None) -> str:
     """The name of an instance on this host. Raises ConfigError for another host's."""
     target = parse_target(url)
     if target.instance is None:
         raise ConfigError(f"{command} needs an instance on this host, but {url} is a network address: use `shmcache {command} --name NAME` on its host")
+    if command == "stop" and not url and target.instance not in (DEFAULT_INSTANCE, running_here()):
+        # Otherwise a second `shmcache stop` would stop another project's instance.
+        raise ConfigError(
+            f"this directory's project has no running instance; `shmcache stop {target.instance}` stops the only one"
+        )
     return target.instance
 
 

@@ -5,10 +5,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, Unpack, overload
 
-from ..client.routing.isolation import address_of
+from ..client.routing.isolation import address_of, own_address
 from ..client.routing.url import OPTIONS, Url
 from ..errors import ConfigError
 from ..limits import CLIENT_TIMEOUT_S
+from ..protocol.shm.search import DATA_DIR_VARIABLE
 from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl, TtlOf
 from .drivers import LoopDriver, ThreadDriver
@@ -58,7 +59,7 @@ class BaseCache:
         * `release`: names the deployed code, for example by its commit id. Memoized results of other
           releases are misses. The default is the variable `SHMCACHE_RELEASE`.
         * `data_dir`, `memory`: the data directory and the memory limit, such as "8GB", of a server that this
-          cache starts. Without an address, caches with different directories get different servers. If a
+          cache starts. Without an address, the cache uses the instance that holds the directory. If a
           server is already running with other values, the cache logs a warning.
         """
         if unknown := keys.keys() - set(OPTIONS):
@@ -67,12 +68,16 @@ class BaseCache:
         if not isinstance(release, str):
             raise ConfigError(f"release must be a str, not {type(release).__name__}")
         data_dir = None if data_dir is None else os.path.abspath(os.path.expanduser(data_dir))
-        given = {"SHMCACHE_DATA_DIR": data_dir, "SHMCACHE_MEMORY": memory}
-        variables = {name: str(value) for name, value in given.items() if value is not None}
-        if variables and not (url is None if start is None else start):
+        if (data_dir, memory) != (None, None) and not (url is None if start is None else start):
             raise ConfigError("data_dir and memory apply only to a server that the cache starts: pass start=True")
         url = address_of(url, starts=start is not False)
         starts = url is None if start is None else start
+        if url is None:
+            if data_dir is None and (variable := os.environ.get(DATA_DIR_VARIABLE)):
+                data_dir = os.path.abspath(variable)
+            url = own_address(data_dir)
+        given = {DATA_DIR_VARIABLE: data_dir, "SHMCACHE_MEMORY": memory}
+        variables = {name: str(value) for name, value in given.items() if value is not None}
         options = {"start": starts and (variables or True), **keys}
         self._state = State(
             url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness, release
@@ -81,17 +86,17 @@ class BaseCache:
         self._loop_driver = LoopDriver(self._state)
         self._threads, self._loops = Store(ThreadDriver(self._state)), Store(self._loop_driver)
         self._made = partial(
-            type(self), url, prefix=prefix, ttl=ttl, start=start, when_down=when_down, pickle=pickle, near=near,
+            type(self), url, prefix=prefix, ttl=ttl, start=starts, when_down=when_down, pickle=pickle, near=near,
             timeout=timeout, ack=ack, max_staleness=max_staleness, release=release, **of_server, **keys
         )
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Another process gets a cache with the same settings."""
+        """Another process gets a cache with the same instance and settings."""
         return self._made, ()
 
     def __repr__(self) -> str:
         memory = self._state.memory
-        address = memory.where if memory else (self._state.url or "this host").partition("?")[0]
+        address = memory.where if memory else str(self._state.url).partition("?")[0]
         return f"<shmcache cache of {address}, prefix {self._state.prefix!r}>"
 
     @overload

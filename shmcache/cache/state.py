@@ -15,7 +15,7 @@ from ..client.routing.url import Address, parse
 from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol import forks
-from ..protocol.shm.search import DATA_DIR_VARIABLE, own_instance
+from ..protocol.shm.names import is_automatic
 from ..protocol.wire.needs import Ack
 from . import switch
 from .arguments import LoadOptions, Rules, Seconds, Ttl, TtlOf, key_bytes, milliseconds, ttl_ms
@@ -157,8 +157,8 @@ class State:
             raise ConfigError(str(error)) from None
         self.url, self.release = url, release
         self._has_variable = switch.is_set_in_environment()
-        self.is_shared_by_projects = url in (None, f"shm://{own_instance()}") or bool(options.get("start"))
-        """Unrelated programs of a user meet in an auto-started instance without knowing of each other."""
+        self.is_shared_by_projects = is_automatic(str(url).removeprefix("shm://")) or bool(options.get("start"))
+        """Several projects may use one data directory, or start one named instance."""
         if near and max_staleness is not None:
             raise ConfigError("near cannot be combined with max_staleness: a near cache has its own staleness bound")
         self._checks_age = max_staleness is not None
@@ -177,8 +177,7 @@ class State:
         """The Unix time by which values become stale."""
         address = parse(url) if memory is None else Address(url)
         self.is_local = not address.endpoint
-        data_dir = start.get(DATA_DIR_VARIABLE, "") if isinstance(start := options.get("start"), dict) else ""
-        self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else data_dir)
+        self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}")
         self._reports = None if self.is_local else Reports(self.client, self.outage, self.prefix)
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()

@@ -356,8 +356,8 @@ def connect(
 ) -> Client[Any]:
     """Connect to an instance and return a `Client`.
 
-    * `url`: `shm://NAME`, `tcp://HOST:PORT` or `memory://`. The default is `SHMCACHE_URL`, else the instance `default`,
-      else the auto-started instance. For a cluster, give `tcp://HOST:PORT,HOST:PORT` or a list of URLs
+    * `url`: `shm://NAME`, `tcp://HOST:PORT` or `memory://`. The default is `SHMCACHE_URL`, else the
+      project's auto-started instance. For a cluster, give `tcp://HOST:PORT,HOST:PORT` or a list of URLs
       (docs/guides/failover.md).
     * `decode_responses`: return `str` (UTF-8) instead of `bytes`.
     * `timeout`: seconds for one call, including retries.

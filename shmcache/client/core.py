@@ -146,6 +146,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             raise ConfigError(f"db must be 0 to {COUNT - 1}")
         self._database = db
         url = isolation.address_of(url, starts=start)
+        url = isolation.own_address() if url is None else url
         memory = memory_name(url)
         address = parse(url) if memory is None else Address()
         self._keys = keys
@@ -157,8 +158,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             route = MemoryRoute(memory_instance(memory), decode_responses and not self._decodes_itself, _after_move)
         elif address.instance is not None:
             check_local_instances()
-            instance = None if url is None else address.instance
-            route = LocalRoute(instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
+            route = LocalRoute(address.instance, decode_responses and not self._decodes_itself, as_client=True, start=start)
         else:
             assert address.endpoint is not None
             accesses = {endpoint: find_access(endpoint, own, keys) for endpoint, own in address.routers.items()}

@@ -170,15 +170,14 @@ def test_an_instance_of_another_user_is_explained(instance: RunningInstance):
 
 
 def test_the_default_search_names_its_choice_if_others_run(shmcache, instance, monkeypatch):
-    monkeypatch.setattr("shmcache.protocol.shm.search.DEFAULT_INSTANCE", f"{instance.name}-none")
-    monkeypatch.setattr("shmcache.protocol.shm.search.own_instance", lambda: instance.name)
+    monkeypatch.setattr("shmcache.protocol.shm.search.project_instance", lambda _: instance.name)
     commands = {"get which": (1, ""), "set which 1": (0, "OK\n"), "scan -m which": (0, "which\n"), "exec --raw GET which": (0, "1\n"), "del which": (0, "1\n")}
     with running_instance() as other:
         monkeypatch.setattr("shmcache.protocol.shm.directory.listed_instances", lambda: [instance.name, other.name, "stopped"])
         for words, outcome in commands.items():
             done = shmcache(*words.split())
             assert (done.returncode, done.stdout) == outcome
-            assert f"using the auto-started instance '{instance.name}'; also running: {other.name} (" in done.stderr
+            assert f"using instance '{instance.name}'; also running: {other.name} (" in done.stderr
         assert shmcache("get", "which", "--name", instance.name).stderr == "(nil)\n"
         assert shmcache("get", "which", url=other.url).stderr == "(nil)\n"
     assert shmcache("get", "which").stderr == "(nil)\n"

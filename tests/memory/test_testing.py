@@ -401,7 +401,7 @@ def test_the_guide_s_tests_pass(tmp_path):
     assert "4 passed in" in output, output
 
 
-def test_the_plugin_does_nothing_unasked(tmp_path):
+def test_the_plugin_keeps_the_address_and_imports_no_client(tmp_path):
     output = run_pytest(tmp_path, {"test_unasked.py": UNASKED}, SHMCACHE_URL="shm://site")
     assert "1 passed in" in output, output
 

@@ -25,7 +25,8 @@ CONNECT = "import shmcache; c = shmcache.connect('shm://main', timeout=120)\n"
 AS_APP = "setpriv --reuid app --regid app --init-groups --reset-env env --chdir /"
 # Under emulation, a start can take longer than a client waits.
 AUTO_START = f"""{PYTHON} -c '
-import contextlib, shmcache
+import contextlib, os, shmcache
+os.chdir("/")
 for _ in range(10):
     with contextlib.suppress(shmcache.errors.StartFailed):
         shmcache.connect(start=True, timeout=120).set("k", "mine")
@@ -285,7 +286,7 @@ def a_session_keeps_its_auto_started_instance(vm: Machine) -> None:
     vm.sh("sleep 15")  # logind's UserStopDelaySec is 10 s.
     assert vm.sh("loginctl show-user app --value -p State") == "closing"
     assert vm.sh(f"[ -e /dev/shm/canary ]; {AS_APP} {AUTO_READ}") == "b'mine'"
-    vm.sh(f"{AS_APP} shmcache stop u1000")
+    vm.sh(f"{AS_APP} shmcache stop")
     vm.wait("[ ! -e /dev/shm/canary ]")
 
 

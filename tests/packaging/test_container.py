@@ -97,7 +97,7 @@ def test_data_survive_a_restart_and_a_kill(sh: Shell):
 
 def test_an_application_outlives_the_container_of_its_cache(sh: Shell):
     program = (
-        "import os, shmcache, time; c = shmcache.connect(timeout=120); c.set('k', 'old')\n"
+        "import os, shmcache, time; c = shmcache.connect('shm://default', timeout=120); c.set('k', 'old')\n"
         "while not os.path.exists('/dev/shm/go'): time.sleep(0.1)\n"
         "c.set('j', 'new'); print(c.get('k'), c.get('j'))"
     )

@@ -26,8 +26,6 @@ OTHER_STORES = {
         # Files on disk.
         "shmcache/observation/history.py",
         "shmcache/persistence/locking.py",
-        # A text that is read and written only under a file lock.
-        "shmcache/client/routing/data_directories.py",
         # The private mark is a single byte, and its object may have no memory yet.
         "shmcache/protocol/shm/regions.py",
         "shmcache/server/supervisor/startup_data/privacy.py",

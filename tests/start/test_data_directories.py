@@ -7,7 +7,7 @@ from tests.start.test_search import in_container
 pytestmark = pytest.mark.slow
 
 PROJECTS = """
-import asyncio, shutil, signal, time
+import asyncio, shutil, signal
 import shmcache.aio
 from shmcache.protocol.shm.directory import listed_instances
 
@@ -41,27 +41,19 @@ def projects(tmp_path):
     return lambda program: in_container(f"{PROJECTS}\nos.chdir({str(tmp_path)!r})\n{program}")
 
 
-def test_each_project_keeps_its_values_whichever_starts_first(projects):
+def test_each_directory_has_its_own_instance(projects):
     log = projects("""
-a, b = shmcache.Cache(data_dir="a/cache"), shmcache.Cache(data_dir="b/cache")
-a.set("k", "a")
-assert b.get("k") is None
-b.set("k", "b")
-assert instance(a) == instance(shmcache.Cache()) == found() == "u0"
+plain, a, b = shmcache.Cache(), shmcache.Cache(data_dir="a/cache"), shmcache.Cache(data_dir="b/cache")
+assert plain.add("k", "plain") and a.add("k", "a") and b.add("k", "b")
 assert instance(b).startswith("u0-cache-") and instance(b) in shell("status", instance(b))
 assert asyncio.run(shmcache.aio.Cache(data_dir="b/cache").get("k")) == "b"
 if not (child := os.fork()):
     os._exit(b.get("k") != "b" or not b.add("forked", 1))
 assert os.waitpid(child, 0)[1] == 0 and b.get("forked") and not a.get("forked")
-
-stop("u0")
-assert run("print(Cache(data_dir='b/cache').get('k'))") == "b" and not is_running("u0")
-shell("stop", instance(b))
-assert (b.get("k"), instance(b)) == ("b", "u0")
-# The other project has restarted the instance that this cache was attached to.
-assert a.get("k") == "a" and len(running()) == 2
+for name in running():
+    stop(name)
+assert [cache.get("k") for cache in (b, a, plain)] == ["b", "a", None]
 """)
-    assert "shmcache stop u0-cache-" in log
     assert "no effect" not in log
 
 
@@ -71,12 +63,12 @@ program = "c = Cache(data_dir='{0}'); c.incr('{0}'); print(c.get('{1}'))"
 started = [begin(program.format(*names)) for names in ("ab", "ba") * 3]
 assert {one.communicate()[0] for one in started} == {"None\\n"}
 assert [shmcache.Cache(data_dir=name).get(name) for name in "ab"] == [3, 3]
-assert len(running()) == 2 and "u0" in running()
+assert len(running()) == 2
 """)
 
 
 def test_a_directory_is_the_same_under_any_path_and_a_copy_is_another(projects):
-    projects("""
+    log = projects("""
 os.environ["HOME"] = os.getcwd()
 for name in ("a", "b"):
     os.mkdir(name)
@@ -87,13 +79,14 @@ assert len(running()) == 2
 shutil.copytree("a", "copy")
 assert instance(shmcache.Cache(data_dir="copy")).startswith("u0-copy-")
 """)
+    assert "no effect" not in log
 
 
 def test_a_removed_directory_gets_no_second_server(projects):
     projects("""
 shmcache.Cache(data_dir="a").set("k", 1)
 shutil.rmtree("a")
-assert instance(shmcache.Cache(data_dir="a")) == "u0"
+assert shmcache.Cache(data_dir="a").get("k") == 1 and len(running()) == 1
 """)
 
 
@@ -110,10 +103,10 @@ settings.configure(SECRET_KEY="s" * 50, CACHES={"default": backend})
 from django.core.cache import cache
 cache.set("django", 1)
 ShmCache(data_dir="a").set("cachelib", 1)
-assert shmcache.connect().dbsize() == 1
+assert shmcache.Cache(data_dir="b").client.dbsize() == 1
 
 os.environ["SHMCACHE_DATA_DIR"] = "a"
-assert "u0-a-" in shell("stop") and running() == ["u0"]
+assert "u0-a-" in shell("stop") and len(running()) == 1
 assert cache.get("django") == ShmCache().get("cachelib") == shmcache.Cache().get("k") == 1
 """)
 
@@ -126,41 +119,39 @@ kill(a)
 assert b.add("k", "b")
 assert run("print(Cache(data_dir='a').get('k'))") == "a"
 kill(b)
-stop("u0")
 assert run("print(Cache(data_dir='b').get('k'))") == "b"
 """)
 
 
-def test_a_program_that_names_its_directory_in_only_some_processes_has_one_instance(projects):
-    log = projects("""
-plain, named = shmcache.Cache(), shmcache.Cache(data_dir="a")
-plain.set("k", 1)
-assert named.get("k") == 1
-for restart in ("Cache(data_dir='a')", "Cache()"):
-    kill(plain)
-    run(f"{restart}.incr('k')")
-assert run("print(Cache(data_dir='a').incr('k'))") == "4" and running() == ["u0"]
-""")
-    assert "no effect" in log
-
-
-def test_an_instance_without_a_directory_serves_only_one_project(projects):
+def test_a_deleted_value_stays_deleted_whatever_else_runs(projects):
     projects("""
-a = shmcache.Cache(data_dir="a")
-a.set("k", "a")
-kill(a)
-run("Cache().set('other', 1)")
-assert run("print(Cache(data_dir='b').get('k'))") == "None" and a.get("k") == "a"
-stop("u0")
-shmcache.Cache().set("k", "plain")
-assert [shmcache.Cache(data_dir=name).get("k") for name in "cd"] == ["plain", None]
-""")
-
-
-def test_default_serves_the_directory_that_it_has(projects):
-    projects("""
-shmcache.Cache(data_dir="b").set("k", 1)
-os.environ["SHMCACHE_DATA_DIR"] = "a"
+run("Cache(data_dir='a').set('k', 1)")
+stop(*running())
 serve()
-assert instance(shmcache.Cache()) == "default"
+assert run("print(Cache(data_dir='a').delete('k'))") == "True"
+for name in running():
+    stop(name)
+assert run("print(Cache(data_dir='a').get('k'))") == "None"
+""")
+
+
+def test_a_cache_uses_the_instance_that_holds_its_directory_and_no_other(projects):
+    projects("""
+name, cache = "main", shmcache.Cache(data_dir="a", when_down="raise")
+serve("--name=main", "--data-dir=a", "--snapshot-every=1h")
+cache.set("k", 1)
+assert run("print(connect().get('k'))", SHMCACHE_DATA_DIR="a") == "b'1'"
+stop(name)
+try:
+    cache.client.set("k", 2, timeout=0.3)
+except Unavailable:
+    assert not running()
+else:
+    sys.exit("it has taken the directory during a restart")
+assert run("print(Cache(data_dir='a', timeout=0.3).get('k'))") == "None" and not running()
+serve("--name=main", "--data-dir=a", "--snapshot-every=1h")
+assert instance(cache) == name
+shell("stop", name, "--purge")
+serve("--name=main")
+assert cache.incr("k") == 2 and instance(cache).startswith("u0-a-")
 """)

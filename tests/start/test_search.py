@@ -11,17 +11,18 @@ from tests.support.programs import skip_for_lack
 UNSHARE = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 MOUNTS = "mount -t tmpfs -o size=64m none /dev/shm && mount -t tmpfs -o ro none /run"
 PRELUDE = """
-import glob, os, subprocess, sys, shmcache
+import glob, os, subprocess, sys, time, shmcache
 from shmcache.errors import *
 from shmcache.protocol.shm.presence import is_running
 from shmcache.server import stop
 
-def shell(*words):
-    return subprocess.run([sys.executable, "-m", "shmcache.cli", *words], stdout=subprocess.PIPE, text=True).stdout
+def shell(*words, cwd=None):
+    command = [sys.executable, "-m", "shmcache.cli", *words]
+    return subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
 
-def serve():
+def serve(*more):
     options = ["--workers=1", "--memory=4MB", "--log-size=1MB", "--runtime-dir=/dev/shm/run", "--channels=false"]
-    server = subprocess.Popen([sys.executable, "-m", "shmcache.server", *options], stdout=subprocess.PIPE)
+    server = subprocess.Popen([sys.executable, "-m", "shmcache.server", *options, *more], stdout=subprocess.PIPE)
     assert b"ready" in server.stdout.readline()
 
 def found(**options):
@@ -46,7 +47,7 @@ def in_container(program):
 
 
 @pytest.mark.slow
-def test_own_instance_then_default():
+def test_a_project_has_its_own_instance_and_uses_default_only_by_name():
     log = in_container("""
 cache = shmcache.Cache()
 assert "start=True" in found() and not os.listdir("/dev/shm")
@@ -57,41 +58,51 @@ for number in range(100):
 cache.set("large", bytes(8 << 20))
 assert len(cache.get("large")) == 8 << 20
 assert int(cache.client.config_get("maxmemory")["maxmemory"]) == 30 << 20
-assert "--shm-size" in open("/dev/shm/shmcache-0/u0.log").read()
-assert found() == "u0"
+own = found()
+assert "--shm-size" in open(f"/dev/shm/shmcache-0/{own}.log").read()
 serve()
-assert (found(), found(start=True)) == ("default", "u0")
-stop("default")
-assert "u0 stopped; 1 process(es) used it" in shell("stop")
-serve()
+assert found() == found(start=True) == own
+assert f"{own} stopped; 1 process(es) used it" in shell("stop")
+assert "shm://default" in found()
 cache.set("k", 1)
-assert shmcache.connect("shm://default").get("k") == b"1"
+assert shmcache.connect("shm://default").get("k") is None
 
-for uid, expected in ((999, "default"), (4321, "u0")):
-    for path in glob.glob("/dev/shm/shmcache.default.*"):
-        os.chown(path, uid, -1)
-    assert (found(start=True), found()) == (expected, "default")
-assert not shmcache.connect().attachment.is_private()
+os.chown(f"/dev/shm/shmcache.{own}.directory", 4321, -1)
+for start in (True, False):
+    assert "belongs to user 4321" in found(start=start)
 """)
-    assert "shmcache stop u0" in log
+    assert log.count("SHMCACHE_URL=shm://default") == 1
 
 
 @pytest.mark.slow
-def test_serve_ends_an_unused_own_instance_and_keeps_its_clients():
-    in_container("""
-assert found(start=True) == "u0"
-shell("set", "k", "v")
-assert shell("get", "k").strip() == "v" and shell("stats")
+def test_two_projects_keep_their_values_and_commands_find_them(tmp_path):
+    in_container(f"""
+os.chdir({str(tmp_path)!r})
+os.environ["SHMCACHE_MEMORY"] = "8MB"
+from shmcache.cachelib import ShmCache
+
+def project(name):
+    os.makedirs(f"{{name}}/.git")
+    module = {{"__file__": os.path.abspath(f"{{name}}/app.py"), "Cache": shmcache.Cache, "ShmCache": ShmCache}}
+    return eval("Cache(), ShmCache()", module)
+
+a, b = project("a"), project("b")
+for cache in a:
+    cache.set("user:7", "of a")
+assert shell("get", "user:7") == "of a\\n"
+assert "has no running instance" in shell("stop", cwd="b")
+for cache in b:
+    assert cache.get("user:7") is None
+    cache.clear()
+    cache.set("user:7", "of b")
+assert [cache.get("user:7") for cache in a] == ["of a", "of a"]
+
+note, value = shell("get", "user:7", cwd="b/.git").splitlines()
+assert "using instance 'u0-b-" in note and "also running: u0-a-" in note and value == "of b"
+assert "instances on this host: u0-a-" in shell("get", "user:7")
+assert [shell("status", "--json", cwd=name).count('"instance"') for name in (".", "a")] == [2, 1]
 serve()
-assert not glob.glob("/dev/shm/shmcache.u0.*")
-client = shmcache.connect(start=True)
-stop("default")
-try:
-    client.set("k", 1, timeout=0.3)
-except Unavailable:
-    assert not is_running("u0")
-else:
-    sys.exit("it has left `default`")
+assert "using instance 'default'" in shell("get", "user:7")
 """)
 
 

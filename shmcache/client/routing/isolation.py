@@ -1,4 +1,4 @@
-"""Replaces addresses by `memory://` ones in an application's tests (docs/guides/testing.md) and on macOS."""
+"""The address of a new client. It is `memory://` in isolated tests (docs/guides/testing.md) and on macOS."""
 
 import functools
 import hashlib
@@ -6,7 +6,8 @@ import os
 from typing import Final
 
 from ...protocol.platforms import HAS_SERVER
-from ...protocol.shm.search import DEFAULT_INSTANCE
+from ...protocol.shm.search import DATA_DIR_VARIABLE, DEFAULT_INSTANCE, instance_for, project_instance
+from .projects import current_project
 from .url import MEMORY, Url, given_url, memory_name, parse
 
 TEST_SERVER: Final = "shmcache-test-"
@@ -59,3 +60,9 @@ def address_of(url: Url | None, *, starts: bool = False) -> str | None:
         return _instead_of_a_server() if found is None and starts and not HAS_SERVER else found
     found = in_memory(found)
     return _DEFAULT if found == _usual[0] and not found.startswith("shm://") else found
+
+
+def own_address(data_dir: str | None = None) -> str:
+    """For a client without an address: that of its data directory, or else of its project."""
+    data_dir = data_dir or os.environ.get(DATA_DIR_VARIABLE)
+    return f"shm://{instance_for(data_dir) if data_dir else project_instance(current_project())}"

@@ -2,6 +2,7 @@
 
 import array
 import contextlib
+import os
 import time
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
@@ -24,25 +25,18 @@ from ...protocol.attach import open_reader
 from ...protocol.commands import Args, SlotMap
 from ...protocol.releases import check_instance
 from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
-from ...protocol.shm.names import cluster_name, directory_name
+from ...protocol.shm.names import cluster_name, directory_name, is_automatic
 from ...protocol.shm.presence import is_running
 from ...protocol.shm.private_mark import CLEARED, SET, map_mark
 from ...protocol.shm.regions import check_owner, owner_of
 from ...protocol.shm.replication import ReplicationRegion, Word
-from ...protocol.shm.search import (
-    DEFAULT_INSTANCE,
-    find_running,
-    is_trusted,
-    limits_instance,
-    own_instance,
-)
+from ...protocol.shm.search import DATA_DIR_VARIABLE, holder_of, instance_for, limits_instance
 from ...protocol.wire import frames
 from ...protocol.wire.lines import endpoint_of
 from ...protocol.wire.topology import (
     forwarded_slots,
     presumed_table,
 )
-from .data_directories import find_for
 from .exchange import (
     CLOSED,
     Deadline,
@@ -53,7 +47,7 @@ from .exchange import (
     most_of,
     pause,
 )
-from .ignored_options import warn_of_ignored_options
+from .ignored_options import warn_of_ignored_options, warn_of_unused_default
 from .late_writes import LateWrites
 from .launcher import Launcher
 from .policy import retry_delay
@@ -130,18 +124,23 @@ class LocalRoute:
 
     def __init__(
         self,
-        instance: str | None,
+        instance: str,
         decode: bool,
         *,
         as_client: bool = False,
         start: bool | dict[str, str] = False,
     ) -> None:
-        """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as
-        `connect`, or the variables for that server.
+        """`as_client`: it keeps the instance from ending idle. `start`: as `connect`, or the variables for
+        that server.
         """
-        self._searches, self._as_client, self._start = instance is None, as_client, bool(start)
+        self._named, self._as_client, self._start = instance, as_client, bool(start)
         self._variables = start if isinstance(start, dict) else {}
-        instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
+        data_dir = self._variables.get(DATA_DIR_VARIABLE) or os.environ.get(DATA_DIR_VARIABLE)
+        self._data_dir = os.path.abspath(data_dir) if data_dir and instance == instance_for(data_dir) else ""
+        """If the instance is named after this directory, any other that holds it takes its place."""
+        if self._data_dir:
+            self._variables = self._variables | {DATA_DIR_VARIABLE: self._data_dir}
+            instance = holder_of(self._data_dir) or instance
         self.where = f"instance {instance!r}"
         self.epoch = self.ahead_us = 0
         self.attachment: Attachment | None = None
@@ -213,15 +212,16 @@ class LocalRoute:
                 return self._adopt(old.directory, snapshot, version, old.reader, old.slots, old.mark)
         instance = self._find()
         directory = Directory.open(instance)
-        is_guarded = instance in (own_instance(), limits_instance()) or (self._searches and self._start)
-        if is_guarded and not is_trusted(instance, directory.uid):
+        # Any user can create objects with these predictable names.
+        if is_automatic(instance) or instance == limits_instance():
             check_owner(directory_name(instance), directory.uid)
         version = directory.version
         snapshot = directory.snapshot()
         if snapshot.state in ("starting", "retired"):
             raise Unavailable(f"instance {instance!r} is {snapshot.state}")
-        if self._start and self._find() != instance:
-            raise Unavailable(f"instance {instance!r} has been started with another data directory")
+        if self._data_dir and instance != (holder_of(self._data_dir) or self._named):
+            self._instance = self._named
+            raise Unavailable(f"instance {instance!r} no longer holds the data directory")
         check_instance(instance, snapshot.release)
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
@@ -231,23 +231,24 @@ class LocalRoute:
         )
         self._instance, self.where = instance, f"instance {instance!r}"
         self.layout = _local_layout(instance, self.layout) if self._as_client else None
-        if self._variables or (
-            self._start and Trait.BACKGROUND in directory.traits and instance != limits_instance()
-        ):
-            warn_of_ignored_options(snapshot, self._variables)
+        is_background = Trait.BACKGROUND in directory.traits and instance != limits_instance()
+        arguments = self._variables.keys() - ({DATA_DIR_VARIABLE} if self._data_dir else set())
+        if self._start and (is_background or arguments):
+            warn_of_ignored_options(snapshot, self._variables, has_data_dir=bool(self._data_dir))
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
 
     def _find(self) -> str:
-        """A client of `default` waits for it over a restart, where its data are."""
-        if not self._searches or (self.attachment is not None and self._instance == DEFAULT_INSTANCE):
-            return self._instance
-        return find_for(self._variables) if self._start else find_running()
+        if self._data_dir and (holder := holder_of(self._data_dir)):
+            return holder
+        # A client of `shmcache serve` waits for its restart, which would fail if the directory were taken.
+        is_served = (old := self.attachment) is not None and Trait.BACKGROUND not in old.directory.traits
+        return self._instance if is_served else self._named
 
     def may_start(self, instance: str) -> bool:
-        return self._start and not (self._searches and instance == DEFAULT_INSTANCE)
+        return self._start and instance == self._named
 
     def _needs_server(self) -> bool:
-        return self.may_start(self._instance) and not is_running(self._instance)
+        return self._start and self.may_start(instance := self._find()) and not is_running(instance)
 
     def _is_serving(self) -> bool:
         attachment = self.attachment
@@ -271,6 +272,8 @@ class LocalRoute:
                         and self.attach(regions_gone=regions_gone).snapshot.state == "serving"
                     ):
                         deadline.at += time.monotonic() - began
+                        if launcher.started:
+                            warn_of_unused_default(instance)
                         return True
                 except StartFailed:
                     raise

@@ -75,7 +75,7 @@ from ...errors import InstanceExists, InstanceNotFound, LayoutMismatch, Shmcache
 from ...limits import PREDECESSOR_WAIT_S
 from ..releases import OLDER, RELEASE
 from ..wire.clocks import Offsets, own_offsets
-from .names import directory_name, instance_of, region_name
+from .names import directory_name, instance_of, is_automatic, region_name
 from .regions import (
     check_shm,
     create_region,
@@ -283,8 +283,13 @@ def named(instances: list[str]) -> str:
 def _absence(instance: str) -> str:
     """What to do where there is no such instance."""
     here = f"; instances on this host: {named(others)}" if (others := listed_instances()) else ""
+    if is_automatic(instance):
+        return (
+            f"this project's instance {instance!r} is not running{here}. `shmcache.Cache()` and "
+            "`connect(start=True)` start it; any other needs its address, such as shm://default"
+        )
     option = "" if instance == "default" else f" --name {instance}"
-    own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start one automatically"
+    own = "" if option else "; `shmcache.Cache()` and `connect(start=True)` start their project's instance"
     if instance == "memory":
         own = "; a cache inside the process has the address memory://"
     return f"no instance {instance!r} on this host{here}. `shmcache serve{option}` starts it{own}"

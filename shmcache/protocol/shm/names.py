@@ -10,6 +10,7 @@ REGION_KINDS: Final[tuple[RegionKind, ...]] = ("data", "hints", "log")
 NAME_PREFIX: Final = "/shmcache."
 _ADDRESS: Final = re.compile(r"tcp://(?:\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]|[^:/\s]+):(\d{1,5})", re.ASCII)
 _INSTANCE: Final = re.compile(r"[A-Za-z0-9_-]{1,40}", re.ASCII)
+_AUTOMATIC: Final = re.compile(r"u[0-9]+-[\w-]*-[0-9a-f]{10}", re.ASCII)
 _OF_PORT: Final = re.compile(r"users|permits[0-9]+")
 
 
@@ -18,6 +19,11 @@ def check_instance_name(name: str) -> str:
     if not _INSTANCE.fullmatch(name):
         raise ConfigError(f"instance name {name!r} must be 1 to 40 of the characters A-Z a-z 0-9 _ -")
     return name
+
+
+def is_automatic(instance: str) -> bool:
+    """Whether the instance is named after a project, a test run or a data directory."""
+    return _AUTOMATIC.fullmatch(instance) is not None
 
 
 def check_address(address: str) -> str:
@@ -73,11 +79,6 @@ def caches_name(instance: str) -> str:
     return f"{NAME_PREFIX}{check_instance_name(instance)}.caches"
 
 
-def project_name(instance: str) -> str:
-    """POSIX name of the object that says which data directory's clients use an auto-started instance."""
-    return f"{NAME_PREFIX}{check_instance_name(instance)}.project"
-
-
 def users_name(instance: str) -> str:
     """POSIX name of the number that changes with the users of the Redis port."""
     return f"{NAME_PREFIX}{check_instance_name(instance)}.users"
@@ -110,7 +111,7 @@ def instance_of(object_name: str) -> str | None:
     parts = object_name.removeprefix("/").split(".")
     if len(parts) < 3 or parts[0] != "shmcache" or not _INSTANCE.fullmatch(parts[1]):
         return None
-    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"], ["project"], ["cutover"])
+    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"], ["cutover"])
     is_region = len(parts) == 4 and parts[2].isdecimal() and parts[3] in REGION_KINDS
     is_of_port = len(parts) == 3 and _OF_PORT.fullmatch(parts[2])
     return parts[1] if is_directory or is_region or is_of_port else None

@@ -1,60 +1,72 @@
 """The instance that clients and shell commands use when they are given no address (docs/guides/auto-start.md)."""
 
+import contextlib
+import functools
 import hashlib
 import os
 import re
 from typing import Final
 
+from ...errors import ShmcacheError
+from .directory import Directory, Trait, listed_instances, traits_of
 from .names import directory_name
 from .presence import count_clients, is_running
-from .regions import owner_of
+from .regions import is_locked, owner_of
+from .runs import is_of_run, run_instance
 
 DEFAULT_INSTANCE: Final = "default"
 DATA_DIR_VARIABLE: Final = "SHMCACHE_DATA_DIR"
-_SYSTEM_UID_MAX: Final = 999
-
-
-def own_instance() -> str:
-    return f"u{os.geteuid()}"
 
 
 def limits_instance() -> str:
     """The auto-started instance for rate limits (docs/guides/rate-limits.md)."""
-    return f"{own_instance()}-limits"
+    return f"u{os.geteuid()}-limits"
+
+
+@functools.cache
+def _name(uid: int, path: str, kind: bytes = b"") -> str:
+    label = re.sub(r"[^A-Za-z0-9_]", "", os.path.basename(path.removesuffix("/current")))[:16]
+    return f"u{uid}-{label}-{hashlib.sha256(kind + os.fsencode(path)).hexdigest()[:10]}"
 
 
 def instance_for(data_dir: str) -> str:
-    """The auto-started instance for a data directory that the own instance does not have."""
-    path = os.path.realpath(data_dir)
-    label = re.sub(r"[^A-Za-z0-9_]", "", os.path.basename(path))[:16]
-    return f"{own_instance()}-{label}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:10]}"
+    """The auto-started instance of a data directory."""
+    return _name(os.geteuid(), os.path.realpath(data_dir))
 
 
-def is_trusted(instance: str, uid: int | None) -> bool:
-    """Whether an instance of this owner is used without being named. Anybody can make objects in /dev/shm."""
-    return uid == os.geteuid() or (instance == DEFAULT_INSTANCE and uid is not None and uid <= _SYSTEM_UID_MAX)
+def project_instance(root: str) -> str:
+    """The auto-started instance of a project. A test run is a project of its own."""
+    return run_instance() or _name(os.geteuid(), root, b"project ")
 
 
-def _has_trusted_owner(instance: str) -> bool:
-    return is_trusted(instance, owner_of(directory_name(instance)))
+def holder_of(data_dir: str) -> str | None:
+    """The instance whose supervisor has locked the directory, and named itself (persistence/locking.py)."""
+    with contextlib.suppress(OSError, ShmcacheError), open(os.path.join(data_dir, "lock"), "rb") as file:
+        # A copy of the directory has the same text, but no lock.
+        is_held, found = is_locked(file.fileno()), re.match(rb"instance ([\w-]+) \(pid ", file.read())
+        if found and (is_held or _is_restarting(found[1].decode())):
+            return found[1].decode()
+    return None
 
 
-def find_running() -> str:
-    """For callers that start nothing: `default`, unless only the own instance runs.
+def _is_restarting(instance: str) -> bool:
+    """The clients of a stopped `shmcache serve` read on, and would miss the deletions at another instance."""
+    if not count_clients(instance, 1) or Trait.BACKGROUND in traits_of(instance):
+        return False
+    return not is_running(instance) or Directory.open(instance).snapshot().state != "serving"
 
-    The instance for the data directory in the environment comes first.
-    """
+
+def instance_here(root: str) -> str:
+    """For a shell command in this project: the instance that `Cache()` would use."""
     data_dir = os.environ.get(DATA_DIR_VARIABLE)
-    if data_dir and _has_trusted_owner(named := instance_for(data_dir)) and is_running(named):
-        return named
-    own = own_instance()
-    return own if _has_trusted_owner(own) and is_running(own) and not is_running(DEFAULT_INSTANCE) else DEFAULT_INSTANCE
+    return holder_of(data_dir) or instance_for(data_dir) if data_dir else project_instance(root)
 
 
-def find_or_own() -> str:
-    """For callers that may start a server: the own instance, unless only `default` runs."""
-    own = own_instance()
-    # Clients of a killed server read on, and must see what newcomers write.
-    if _has_trusted_owner(own) and (is_running(own) or count_clients(own, 1)):
+def find_running(root: str) -> str:
+    """For a shell command in this project: its instance, `default`, or the only one that this user runs."""
+    if is_running(own := instance_here(root)) or run_instance():
         return own
-    return DEFAULT_INSTANCE if _has_trusted_owner(DEFAULT_INSTANCE) and is_running(DEFAULT_INSTANCE) else own
+    listed = listed_instances()
+    others = [name for name in listed if name != limits_instance() and not is_of_run(name)]
+    running = [name for name in others if owner_of(directory_name(name)) == os.geteuid() and is_running(name)]
+    return running[0] if len(running) == 1 and DEFAULT_INSTANCE not in listed else DEFAULT_INSTANCE

@@ -13,15 +13,13 @@ from typing import Any, Final
 from ... import _engine
 from ...config import Config, format_size
 from ...errors import ConfigError, InstanceExists, LayoutMismatch, NoSpace, ShmcacheError
-from ...limits import START_REPLACE_S
 from ...observation.demand import Demand
 from ...persistence.lifecycle import markers
 from ...persistence.locking import hold_folder
 from ...protocol.connections.security import Security, security_settings
-from ...protocol.shm.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
+from ...protocol.shm.directory import DirectoryWriter, Trait, new_snapshot
 from ...protocol.shm.persistence import unsaved_message
-from ...protocol.shm.presence import count_clients, is_running
-from ...protocol.shm.search import DEFAULT_INSTANCE, own_instance
+from ...protocol.shm.presence import is_running
 from ...protocol.shown import shown
 from ...protocol.wire.supervisor_requests import requests_path
 from ..common import exit_codes
@@ -133,8 +131,6 @@ def _run(config: Config, launch: Launch | None) -> int:
         settings[WORKER] = WORKER.settings(config, plan)
         remove_sockets(plan.folder, plan.instance)
         recorder = held.enter_context(Recorder(plan, log))
-        if plan.instance == DEFAULT_INSTANCE:
-            _end_own_instance(log)
         if settings[GATEWAY]:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
             settings[AGENT] = [with_redis_ports(agent, settings[GATEWAY][0]) for agent in settings[AGENT]]
@@ -311,17 +307,6 @@ def _take_folder(config: Config, plan: Plan, held: contextlib.ExitStack, privacy
     """Be the only one that keeps data in the folder. Raises ConfigError."""
     held.callback(os.close, hold_folder(data_folder(config), f"instance {plan.instance}"))
     privacy.take_folder(data_folder(config))
-
-
-def _end_own_instance(log: Any) -> None:
-    """`Cache()` prefers the user's own instance to `default` as long as it runs."""
-    own = own_instance()
-    if not count_clients(own, 1) and is_running(own) and ask_to_end(own):
-        until = time.monotonic() + START_REPLACE_S
-        while is_running(own) and time.monotonic() < until:
-            time.sleep(0.02)
-    if is_running(own):
-        log.warning(f"your auto-started instance is in use: Cache() keeps using it, in new processes too, until `shmcache stop {own}`")
 
 
 def _http_addresses(settings: Any) -> list[tuple[str, str]]:

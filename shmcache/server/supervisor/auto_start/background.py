@@ -13,8 +13,10 @@ from ....config import Config, format_size, load
 from ....errors import ConfigError, LayoutMismatch, NoSpace, ShmcacheError
 from ....limits import OWN_IDLE_S, OWN_MEMORY_BYTES_MAX, OWN_MEMORY_BYTES_MIN, RATE_LIMITS_MEMORY_BYTES_MAX
 from ....protocol.shm.directory import Trait, traits_of
+from ....protocol.shm.names import is_automatic
 from ....protocol.shm.regions import check_owner, owner_of
-from ....protocol.shm.search import limits_instance, own_instance
+from ....protocol.shm.runs import is_of_run
+from ....protocol.shm.search import limits_instance
 from ...common import exit_codes
 from ...common.paths import prepare_runtime_dir, runtime_dir
 from ..cgroups import allowance
@@ -41,7 +43,11 @@ def main() -> None:
         _leave_starter()
         launch.log = _open_log(instance)
         setproctitle.setproctitle(f"shmcache {instance}: supervisor")
-        sys.exit(run(_config(instance), launch))
+        code = run(_config(instance), launch)
+        if not code and is_of_run(instance):
+            # No later server has this name, so none would replace the log.
+            Path(launch.log).unlink(missing_ok=True)
+        sys.exit(code)
     except (ShmcacheError, OSError) as error:
         sys.exit(complain(error, exit_codes.START_FAILED, launch))
     except Exception as error:
@@ -155,7 +161,7 @@ def _discards_leftovers(config: Config) -> bool:
     instance = config.instance.name
     if not config.instance.ephemeral or not any(item.name.endswith(".data") for item in list_objects(instance)):
         return False
-    if instance != own_instance() and Trait.BACKGROUND not in traits_of(instance):
+    if not is_automatic(instance) and Trait.BACKGROUND not in traits_of(instance):
         raise ConfigError(
             "it has data from `shmcache serve`, which an auto-started server would remove when it stops: "
             f"`shmcache serve --name {instance}` serves them, `shmcache stop {instance} --purge` removes "
