@@ -114,8 +114,8 @@ class StartFailed(InstanceNotFound):
 class LoadFailed(ShmcacheError):
     """The load that this caller waited for raised an exception, with class name `kind` and message `text`.
 
-    If that exception can be rebuilt, this one is also an instance of its class, with its arguments and
-    attributes.
+    It is also an instance of that class, with the same arguments and attributes. A load that requests its own
+    key gets a plain LoadFailed of the kind `RecursionError`.
     """
 
     def __init__(self, kind: str, text: str) -> None:

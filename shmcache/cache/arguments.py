@@ -121,7 +121,12 @@ def tag_keys(tags: Tags, prefix: bytes) -> tuple[bytes, ...]:
 def _life_ms(function: TtlOf[Any], default_ms: int | None, none_ms: int | Default | None, value: object) -> int | None:
     if value is None and none_ms is not DEFAULT:
         return none_ms
-    return ttl_ms(function(value), default_ms, "the result of the ttl function")
+    ttl: Any = function(value)
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if isinstance(seconds, Real) and type(ttl) is not bool and ttl != math.inf:
+        # It follows from the data, such as a token that has expired. NaN counts as 0 too.
+        ttl = min(float(seconds), CACHE_TTL_S_MAX) if float(seconds) > 0 else 0
+    return ttl_ms(ttl, default_ms, "the result of the ttl function")
 
 
 @dataclass(slots=True)

@@ -1,7 +1,7 @@
 """A load's exception as its waiters get it: an instance of both `LoadFailed` and the original class.
 
 The exception is rebuilt from its arguments and attributes. Its constructor is not called, and no module is
-imported. If any part cannot be carried over, waiters get a plain `LoadFailed`.
+imported. If any part cannot be carried over, each waiter runs the load itself.
 """
 
 import contextlib
@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from types import MemberDescriptorType
 from typing import Any, Final, NamedTuple, Self
 
+from .._engine import is_interrupt
 from ..errors import LoadFailed
 from ..limits import (
     CACHE_BATCH_KEYS,
@@ -31,10 +32,14 @@ class _Rebuilt(LoadFailed):
     _load_failure: "Failure"
 
     def __str__(self) -> str:
-        return str(Failure(self._load_failure.described).exception())
+        return str(self._load_failure.plain())
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Failure.exception, (self._load_failure,)
+        return _unpickled, (self._load_failure,)
+
+
+def _unpickled(failure: "Failure") -> LoadFailed:
+    return failure.plain() if (error := failure.exception()) is None else error
 
 
 @functools.lru_cache(LOAD_ERROR_CLASSES_MAX)
@@ -70,15 +75,16 @@ class Failure(NamedTuple):
     def of(cls, error: Exception) -> "Failure":
         if isinstance(error, _Rebuilt):
             return error._load_failure
-        is_plain = isinstance(error, LoadFailed)
-        text = (
-            f"{error.kind}: {error.text}"
-            if isinstance(error, LoadFailed)
-            else f"{type(error).__name__}: {error}"
-        )
+        # The depth of the loader's stack and the signals of its process say nothing about the load.
+        if not isinstance(error, RecursionError | LoadFailed) and not is_interrupt(error):
+            with suppress_errors():
+                return cls._whole(error)
+        return cls(f"{type(error).__name__}: ")
+
+    @classmethod
+    def _whole(cls, error: Exception) -> "Failure":
+        text = f"{type(error).__name__}: {error}"
         described = text.encode("utf-8", "replace")[:LOAD_ERROR_BYTES_MAX].decode("utf-8", "ignore")
-        if is_plain:
-            return cls(described)
         attributes = dict(vars(error))
         for name, member in _members(type(error)).items():
             with contextlib.suppress(AttributeError):
@@ -110,28 +116,30 @@ class Failure(NamedTuple):
             return cls(described, _loaded_class(module, qualified_name), args, attributes)
         return cls(described)
 
-    def exception(self) -> LoadFailed:
-        """A new exception for one waiter."""
-        kind, colon, text = self.described.partition(": ")
-        plain = LoadFailed(kind, text) if colon else LoadFailed("Error", self.described)
+    def plain(self) -> LoadFailed:
+        kind, _, text = self.described.partition(": ")
+        return LoadFailed(kind, text)
+
+    def exception(self) -> LoadFailed | None:
+        """A new exception for one waiter; None if it cannot be rebuilt."""
         # Classes can refuse subclasses, and those of extension modules refuse a foreign `__new__`.
         with suppress_errors():
-            return self._rebuilt(plain)
-        return plain
+            return self._rebuilt()
+        return None
 
-    def _rebuilt(self, plain: LoadFailed) -> LoadFailed:
+    def _rebuilt(self) -> LoadFailed | None:
         original: Any = self.original
         if original is None or not issubclass(original, Exception) or issubclass(original, _CONTROL_FLOW):
-            return plain
+            return None
         if hasattr(original, "__del__"):
-            return plain
+            return None
         built_in: Any = next(base for base in original.__mro__ if base.__module__ == "builtins")
         error: LoadFailed = built_in.__new__(_combined(original), *self.args)
         object.__setattr__(error, "args", self.args)
         members = _members(original)
         # The original's own `kind` or `text` takes precedence.
         vars(error).update(
-            {name: value for name, value in vars(plain).items() if not hasattr(original, name)}
+            {name: value for name, value in vars(self.plain()).items() if not hasattr(original, name)}
         )
         for name, value in self.attributes.items():
             if name not in members:

@@ -12,6 +12,7 @@ import pytest
 
 import shmcache
 from shmcache.cache import drivers
+from shmcache.cache.failures import Failure
 from shmcache.cache.loading import loads
 from shmcache.cache.loading.leases import Leases
 from shmcache.errors import CacheTimeout, DataError, LoadFailed
@@ -87,7 +88,7 @@ def test_what_was_loaded_before_a_change_goes_to_its_caller_alone(crowd, local, 
 def test_waiters_hear_of_a_failed_load(crowd, local):
     def fails_too():
         # A waiter that is between its first and second question misses the failure.
-        raise LoadFailed("KeyError", "'no row'")
+        raise Failure.of(KeyError("no row")).exception()
 
     loader, waiters = crowd(gate := Gate(KeyError("no row")), fails_too)
     gate.open.set()

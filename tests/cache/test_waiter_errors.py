@@ -1,4 +1,4 @@
-"""A waiter's exception is a LoadFailed and, where it can be rebuilt, an instance of the original class."""
+"""A waiter gets an instance of the load's exception class, or else runs the load itself."""
 
 import dataclasses
 import json
@@ -8,6 +8,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pydantic
 import pytest
 import requests
 from werkzeug.exceptions import NotFound
@@ -40,6 +41,51 @@ def test_waiters_of_every_process_can_catch_the_original_class(make):
     for error in errors:
         assert isinstance(error, HttpError)
         assert (error.status, error.detail, error.args) == (404, "no user", ("404: no user",))
+
+
+def validation_error():
+    return raised_by(pydantic.TypeAdapter(int).validate_python, "many")
+
+
+def interrupt():
+    def handler(number, frame):
+        raise TimeoutError
+
+    earlier = signal.signal(signal.SIGUSR1, handler)
+    try:
+        return raised_by(signal.raise_signal, signal.SIGUSR1)
+    finally:
+        signal.signal(signal.SIGUSR1, earlier)
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise ValueError
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("make_error", [validation_error, interrupt, RecursionError, Unprintable])
+def test_otherwise_each_waiter_runs_the_load(make, make_error):
+    def fails(*_):
+        raise validation_error()
+
+    first, other, third = make(), make(), make()
+    with ThreadPoolExecutor(5) as threads:
+        loader = threads.submit(first.get_or_compute, "k", gate := Gate(make_error()))
+        assert gate.entered.wait(30)
+        waiters = [threads.submit(cache.get_or_compute, "k", fails) for cache in (first, other, other)]
+        waiters.append(threads.submit(third.get_or_compute_many, ["k", "j"], fails_for_k, key="{:s}"))
+        wait_until(lambda: sum(cache.stats()["waits"] for cache in (first, other, third)) == 4, 30)
+        gate.open.set()
+    assert loader.exception() is gate.result
+    assert [type(waiter.exception()) for waiter in waiters] == [pydantic.ValidationError] * 4
+    assert first.get_or_compute("k", lambda: 1) == 1
+
+
+def fails_for_k(keys):
+    if "k" in keys:
+        raise validation_error()
+    return keys
 
 
 def test_a_remembered_failure_has_the_original_class(make):
@@ -146,13 +192,12 @@ class Finalized(Exception):
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_what_cannot_be_rebuilt_is_a_plain_load_failed(error):
-    found = carried(error, Codec(()))
-    assert (type(found), found.kind) == (LoadFailed, type(error).__name__)
+def test_what_cannot_be_rebuilt(error):
+    assert carried(error, Codec(())) is None
 
 
 @pytest.mark.parametrize("where", [("this", "s"), ("builtins", "SystemExit"), ("subprocess", "Popen")])
 def test_only_loaded_exception_classes_are_used(where):
     detail = (codec := Codec(())).encode(b"", [*where, (), {}])
-    assert type(Failure.received("Error: text", detail, codec).exception()) is LoadFailed
+    assert Failure.received("Error: text", detail, codec).exception() is None
     assert "this" not in sys.modules

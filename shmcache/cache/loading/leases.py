@@ -1,6 +1,7 @@
 """One caller's load leases: asked for, kept alive, and ended whatever happens (docs/internals/leases.md)."""
 
 import os
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from itertools import count
@@ -13,6 +14,7 @@ from ..background import Command, Renewal
 from ..drivers import Driver
 from ..outages.outage import UNREACHED
 from ..replica_sets.sets import writes_by_line
+from .nesting import asking_tasks, current_runner
 
 HIT, LOAD, BUSY, FAILED = "HIT", "LOAD", "BUSY", "FAILED"
 """The server's answers."""
@@ -20,6 +22,16 @@ DOWN: Final = "DOWN"
 """No lease is to be had, and nothing can be stored."""
 _KEYS_PER_RENEWAL: Final = 1_000
 """So many leases can be renewed in time. More are held longer, and renewed less often."""
+_SPARE_FRAMES: Final = 40
+"""A caller asks for a lease only if so many frames still fit on its stack."""
+_DEEP_FRAMES: Final = 500
+"""Fewer frames do not fill a thread's native stack, so a shallow caller does not pay for `_descend`."""
+
+
+def _descend(frames: int) -> None:
+    """It recurses through `map`, so that it meets the end of the native stack as well as the recursion limit."""
+    if frames:
+        next(map(_descend, [frames - 1]))
 
 
 def new_holder() -> bytes:
@@ -37,6 +49,13 @@ class Leases:
     """Whether the workers on this host have granted them."""
 
     def __init__(self, driver: Driver, load_timeout_ms: int) -> None:
+        """Raises RecursionError if the rest of the stack might not suffice to end a lease."""
+        try:
+            sys._getframe(min(_DEEP_FRAMES, sys.getrecursionlimit() - _SPARE_FRAMES))
+        except ValueError:
+            pass
+        else:
+            _descend(_SPARE_FRAMES)
         self._driver, self._state = driver, driver.state
         self._load_timeout_ms = load_timeout_ms
         self._pid, self.began = os.getpid(), time.monotonic()
@@ -148,9 +167,13 @@ class Leases:
         return result
 
     def __enter__(self) -> Self:
+        if self._driver._suspends:
+            thread, task = current_runner()
+            asking_tasks[self._holder] = thread, id(task)
         return self
 
     def __exit__(self, *_: object) -> None:
+        asking_tasks.pop(self._holder, None)
         for renewal in self._renewals:
             self._state.renewals.remove(renewal)
         if self._open and os.getpid() == self._pid:

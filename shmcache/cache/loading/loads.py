@@ -5,14 +5,20 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from ..._engine import is_interrupt
 from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
-from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
+from ...limits import (
+    CACHE_BATCH_KEYS,
+    CACHE_POLL_S,
+    LEASE_RENEW_MS,
+    LOAD_FAILED_REST_MS,
+    REFRESH_REST_MS,
+    TTL_JITTER,
+)
 from ...protocol import forks
 from ...protocol.forks import is_before_fork
 from ...protocol.wire.frames import stamp_before
@@ -30,6 +36,7 @@ from ..state import MISSING, UNSURE, system_ms
 from ..store import NO_ENTRY, Entry, Store
 from .flights import Flight, Outcome
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
+from .nesting import Load, blocks_a_load, current_runner, enclosing, may_wait
 from .rows import Row, tag_of
 from .scopes import own_scope, refreshes_inline
 from .spellings import spelled, values_in
@@ -43,10 +50,6 @@ _NOT_STORED: Final = "!unstored"
 """Told to waiters in place of an error: the value is a None that is not kept; each has to load for itself."""
 _VOIDED: Final = "its key was written or deleted during the load, or the server has lost its lease"
 
-_loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
-"""Address, fingerprint and keys of the loads that the running code is part of."""
-# A pool of processes that a load has started outlives that load.
-forks.after_fork(lambda: _loading.set(()))
 _log = logging.getLogger("shmcache")
 _chance = random.Random()
 """Not the module's generator: a program may have seeded that."""
@@ -248,7 +251,7 @@ class _Call:
             loaded.update(await self._load_free(leases, entries, is_refresh=True))
 
         async def job() -> None:
-            _loading.set(())
+            enclosing.set(())
             try:
                 async with scope:
                     with Leases(self._driver, self._rules.load_timeout_ms) as leases:
@@ -297,14 +300,14 @@ class _Call:
     async def one(self, name: bytes, entry: Entry) -> Any:
         """The first caller of this process asks the server, and the others wait for its outcome."""
         state, store = self._state, self._store
-        if state.is_disabled or (_loading.get() and self._is_nested(name)):
+        if state.is_disabled or (enclosing.get() and await self._is_nested(name)):
             return (await self._load_alone([name]))[name].value
         flights, flight_name = state.flights, name + (store.fingerprint or b"") + store.flight_suffix
         while entry is NO_ENTRY or not entry.is_usable():
-            own, outcome = Flight(), _NO_OUTCOME
+            leases, own, outcome = Leases(self._driver, self._rules.load_timeout_ms), Flight(), _NO_OUTCOME
             try:
                 if (flight := flights.enter(flight_name, own)) is own:
-                    with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                    with leases:
                         answer = await leases.ask_one(name, entry.stamp)
                         outcome = await (self._load_one(leases, name) if answer[0] == LOAD else self._wait(leases, name, entry, answer))
                     return store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
@@ -319,14 +322,16 @@ class _Call:
             flights.remove(flight_name, flight)
             outcome = flight.outcome or _NO_OUTCOME
             if outcome.failure:
-                raise outcome.failure.exception()
+                if (error := outcome.failure.exception()) is not None:
+                    raise error
+                return (await self._load_alone([name]))[name].value
             if self._began <= outcome.valid_at:
                 return store.take(outcome.value)
             (entry,) = await store.read_or_miss([name])
         return entry.value
 
     async def anew(self, name: bytes) -> Any:
-        if self._is_nested(name):
+        if await self._is_nested(name):
             return (await self._load_alone([name]))[name].value
         with Leases(self._driver, self._rules.load_timeout_ms) as leases:
             return (await self._wait(leases, name, NO_ENTRY, await leases.ask_one(name, 0), takes_others=False)).value
@@ -351,8 +356,11 @@ class _Call:
                 await self._driver.join(Future(), REFRESH_REST_MS / 1000)
             elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
                 if not text.startswith(_IS_NONE):
-                    self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
-                    raise self._failure.exception()
+                    failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
+                    if (error := failure.exception()) is None:
+                        return await self._lead_alone(name, replaces=False)
+                    self._failure = failure
+                    raise error
                 if text == _none_with(await self._generations(name)):
                     return Outcome(None, asked_at)
             else:
@@ -379,6 +387,9 @@ class _Call:
 
     def _left_ms(self, name: bytes) -> int:
         """How much longer the caller waits. At 0 it loads, but stores nothing: only a lease notices a deletion."""
+        if not self._driver._suspends and blocks_a_load():
+            self._has_stopped_waiting = True
+            return 0
         most_ms = 2 * self._rules.load_timeout_ms
         if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) > 0:
             return left_ms
@@ -388,27 +399,38 @@ class _Call:
         self._has_stopped_waiting = True
         return 0
 
-    def _is_nested(self, name: bytes) -> bool:
-        """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""
-        outer = [fingerprint for url, fingerprint, names in _loading.get() if name in names and url == self._state.url]
-        if self._store.fingerprint in outer:
-            raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
-        return bool(outer)
+    async def _is_nested(self, name: bytes) -> bool:
+        """Whether the caller has to load without a lease, because a load of this key may be waiting for it.
+
+        A task that such a load has only started waits here for its end. Raises LoadFailed for recursion.
+        """
+        until, blocks = time.monotonic() + self._rules.load_timeout_ms / 1000, not self._driver._suspends
+        while outer := [load for load in enclosing.get() if name in load.names and load.url == self._state.url]:
+            if not (own := [load for load in outer if load.fingerprint == self._store.fingerprint]):
+                return True
+            is_caller, is_repeated = own[-1].runner == current_runner(), len(own) > 1
+            if is_caller or time.monotonic() >= until or not may_wait(own[-1], blocks=blocks, is_repeated=is_repeated):
+                if is_caller or is_repeated:
+                    raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
+                self._has_stopped_waiting = True
+                return True
+            # The load may begin to await this task at any time.
+            await self._driver.join(Future(), CACHE_POLL_S)
+        return False
 
     # --- loading ------------------------------------------------------------------------------------
     async def _load(self, names: Sequence[bytes]) -> Sequence[Any]:
         self._state.counts["loads"] += len(names)
-        under_way, outer, began = set(names), _loading.get(), time.monotonic()
+        under_way, outer, began = set(names), enclosing.get(), time.monotonic()
         try:
-            _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
+            enclosing.set((*outer, Load(self._state.url, self._store.fingerprint, under_way, current_runner())))
             return await self.loader(names)
         except Exception as error:
             self._failure = Failure.of(error)
             raise
         finally:
-            # Tasks that the load has started have a copy of the context.
             under_way.clear()
-            _loading.set(outer)
+            enclosing.set(outer)
             load_us = abs(int((time.monotonic() - began) * 1e6))
             self._state.count_function(self._function, (0, 0, len(names), load_us, tag_of(self._function)))
 
@@ -450,7 +472,7 @@ class _Call:
             self._unstored.add(name)
             return None
         if tags is None:
-            refused = "the server did not grant its lease or return its tags"
+            refused = "the server did not grant its lease or return its tags, or another caller's load gave no result"
             self._note_unstored([name], "another caller was still loading it" if self._has_stopped_waiting else refused)
             return None
         if life_ms is not None:
