@@ -77,7 +77,7 @@ class Cache(BaseCache):
 
         If many callers in any processes miss at once, one loads and the others wait for its result.
 
-        * `ttl`: may be a function that takes the result and returns its TTL; with 0 it is not stored.
+        * `ttl`: may be a function that takes the result and returns its TTL; with 0 or less it is not stored.
         * `stale`: seconds after `ttl` in which the old value is returned while it is refreshed.
         * `background`: with False, one caller refreshes a stale value inline. By default a thread or task does
           so, unless the load can reach a thread-local or a database session.
@@ -88,7 +88,7 @@ class Cache(BaseCache):
           (docs/guides/views.md).
 
         After twice that time a waiter loads for itself, or gets CacheTimeout if `load_timeout` was given. If the
-        load raises, waiters get a LoadFailed that is also an instance of the original class, if that can be rebuilt.
+        load raises, waiters get a LoadFailed that is also an instance of the original class, or else run the load themselves.
         """
         value: _Value = view_store_type(how["view"])(self._threads.driver).fetch_matching(key, None, load) if how and "view" in how and how["view"] else self._state.fetch(key, load)
         if value is MISSING or value is UNSURE:
