@@ -68,7 +68,7 @@ def key_bytes(key: object, prefix: bytes = b"") -> bytes:
 def listed(items: Iterable[Any], what: str) -> list[Any]:
     """Raises DataError for one text, which would be taken letter by letter."""
     if type(items) not in (list, tuple, dict) and (isinstance(items, str | bytes) or not isinstance(items, Iterable)):
-        raise DataError(f"{what} must be a list, not {type(items).__name__}: write [{items!r:.40}]")
+        raise DataError(f"{what} must be a list, not {type(items).__name__}: put a single one in brackets")
     return list(items)
 
 
@@ -77,7 +77,8 @@ def milliseconds(given: object, what: str, least: float = 0, most: float = CACHE
     seconds: Any = given.total_seconds() if isinstance(given, timedelta) else given
     is_number = type(seconds) in (int, float) or (isinstance(seconds, Real) and type(given) is not bool)
     if not is_number or not least <= seconds <= most:
-        raise DataError(f"{what} must be a number of seconds from {least} to {most}, or a timedelta, not {given!r:.40}")
+        wrong = f"{given!r:.40}" if is_number else type(given).__name__
+        raise DataError(f"{what} must be a number of seconds from {least} to {most}, or a timedelta, not {wrong}")
     return math.ceil(float(seconds) * 1000)
 
 
@@ -103,7 +104,7 @@ def expiry(life_ms: int | None) -> tuple[Any, ...]:
 def tag_key(tag: Key, prefix: bytes) -> bytes:
     if len(name := key_bytes(tag)) > CACHE_TAG_BYTES_MAX:
         raise DataError(
-            f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; {tag!r:.40} has {len(name)}. "
+            f"a tag can have at most {CACHE_TAG_BYTES_MAX} bytes; this one has {len(name)}. "
             "Build it from an id, or limit the length of the input"
         )
     return prefix + TAG + name

@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ..errors import DataError
+from .loading.rows import function_name
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]{6,}[>,;]")
 _ELISION: Final = re.compile(
@@ -27,11 +28,15 @@ def hides_value(value: object, text: str) -> bool:
     return not is_itself and bool(has_mask(text) or _ELISION.search(text))
 
 
-def refuse_address(text: str, origin: object) -> None:
-    """Raises DataError: the next object may get the same address, and with it this object's value."""
+def refuse_address(text: str, function: object) -> None:
+    """Raises DataError: the next object may get the same address, and with it this object's value.
+
+    `function`: the loader, or its name.
+    """
     if " at 0x" in text and _ADDRESS.search(text):
+        name = function if isinstance(function, str) else function_name(function)
         raise DataError(
-            f"the key from {origin!r:.80} contains a memory address, {text!r:.120}: "
+            f"a key of {name} contains a memory address: "
             "use an attribute that identifies the object, such as user.id"
         )
 

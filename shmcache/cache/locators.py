@@ -209,14 +209,14 @@ class _Builder:
         """Each field's type and length count: 1 is not "1", and "a:b", "c" is not "a", "b:c"."""
 
         def detail(value: object, text: str) -> object:
-            refuse_address(text, pattern.text)
+            refuse_address(text, self._signature.qualified_name)
             kind: type = type(value)
             if _abbreviates(kind):
                 return self._speller.described(value)
             return self._hidden(value) if not issubclass(kind, Enum) and hides_value(value, text) else kind
 
         def locate_nested(arguments: Arguments) -> tuple[str, bytes]:
-            refuse_address(key := pattern.format(arguments), pattern.text)
+            refuse_address(key := pattern.format(arguments), self._signature.qualified_name)
             return key, self._for_text(key, arguments, {})
 
         if pattern.has_nested_fields:
@@ -237,7 +237,7 @@ class _Builder:
         def locate(*args: Any, **kwargs: Any) -> tuple[str, bytes]:
             if not isinstance(key := key_of(*args, **kwargs), str):
                 return self._locate((key,), self._base(args))
-            refuse_address(key, key_of)
+            refuse_address(key, self._signature.qualified_name)
             return key, self._for_text(key, args, kwargs)
 
         return locate

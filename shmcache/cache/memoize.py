@@ -38,7 +38,7 @@ from .loading.kept import KeptResults, checked_copy
 from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
 from .loading.reuse import Accepted, Reuse, options_mask
-from .loading.rows import Row, row_name
+from .loading.rows import Row, function_name, row_name
 from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
@@ -215,6 +215,7 @@ class Memo:
         self._usual_rules = replace(plan.rules, tags=(own,), function_tag=own)
         self._row = Row(row_name(self.state.prefix, function))
         self._row.tag = int(self._own_tag, 16)
+        self._name = function_name(function)
         self._last_store: tuple[object, Store] | None = None
         self._store_type = view_store_type(plan.rules.view) if plan.rules.is_view else Store
         source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
@@ -335,7 +336,7 @@ class Memo:
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
-        reuse = Reuse(rules, fingerprint, self.accepted)
+        reuse = Reuse(rules, fingerprint, self.accepted, self._name)
         return self._store_type(self._driver, fingerprint, warns=warns, reuse=reuse)
 
     checked = staticmethod(plain_result)
@@ -374,7 +375,9 @@ class Memo:
             try:
                 await self._delete(others)
             except ShmcacheError as error:
-                self.state.warn("results of other closures of a function were not deleted", error)
+                self.state.warn(
+                    "results of other closures of a function were not deleted", (self._name, error)
+                )
             return await recompute(self._store_type(self._driver, fingerprint), key, load, rules, self._row)
 
         return self._finish(refresh())
@@ -454,7 +457,7 @@ def memoized(
         cache._state.warn(
             f"the key of {signature.qualified_name} omits {', '.join(forgotten)}, so calls that differ only "
             f"there get the same result. Add each to the key, or confirm it with ignore={forgotten}",
-            key,
+            function_name(function),
             math.inf,
         )
     tags = load_options["tags"] = listed(options.get("tags", ()), "tags")

@@ -9,6 +9,7 @@ from typing import Any, Final
 from .._engine import is_interrupt
 from ..errors import DataError
 from ..limits import PRIVATE_VIEW_BYTES_MIN, PRIVATE_VIEWS_MAX
+from ..protocol.redaction import redacted
 from .arguments import Key, View, checked_view
 from .encoding import objects
 from .encoding.values import Codec, NotViewable
@@ -193,7 +194,7 @@ async def _strict_view(store: _StrictViewStore, key: Key) -> Any:
     if entry.value is NotViewable:
         store.state.counts["hits"] -= 1
         raise DataError(
-            f"{store.state.name(key)!r:.80} is no array, Arrow table, bytes or text: "
+            f"the value of key {redacted(store.state.name(key))} is no array, Arrow table, bytes or text: "
             "store it with view=True, or use get"
         )
     return entry.value

@@ -107,7 +107,7 @@ def test_damaged_payloads_are_misses_or_values(local, client, prefix):
 @pytest.mark.parametrize("value", [User("Ann"), Point(1, 2), Colour.RED, collections.OrderedDict(a=1), np.array([None])], ids=repr)
 @pytest.mark.needs_server
 def test_other_types_need_keys_where_others_can_write(make, value):
-    with pytest.raises(DataError, match=rf"value\['a'\]\[1\] is a {type(value).__name__}.*pickle="):
+    with pytest.raises(DataError, match=rf"value\[<key 0>\]\[1\] is a {type(value).__name__}.*pickle="):
         make().set("k", {"a": [0, value]})
     sealing = make(pickle=["secret"])
     sealing.set("k", value)

@@ -121,7 +121,9 @@ def private_copy(value: Any) -> Any:
     except Exception as error:
         if is_interrupt(error):
             raise
-        raise DataError(f'view="private" cannot copy a {type(value).__qualname__}: {error}') from error
+        raise DataError(
+            f'view="private" cannot copy a {type(value).__qualname__}: {type(error).__name__}'
+        ) from error
 
 
 def read_only(value: Any) -> Any:

@@ -212,7 +212,7 @@ unpack: Final = ValueUnpacker(_MAKERS, _unpack_other)
 
 
 def place_of(item: object, value: object) -> str:
-    """Where an item is in a value, as `value['a'][0]`."""
+    """Where an item is in a value, as `value[<key 0>][1]`. A dict's keys may be secrets, so they are numbered."""
     left: list[tuple[str, Any]] = [("value", value)]
     seen = set()
     while left:
@@ -221,6 +221,6 @@ def place_of(item: object, value: object) -> str:
             return place
         if type(found) in (dict, list, tuple) and id(found) not in seen:
             seen.add(id(found))
-            inner = found.items() if type(found) is dict else enumerate(found)
-            left += [(f"{place}[{key!r:.40}]", one) for key, one in inner]
+            form, inner = ("[<key {}>]", found.values()) if type(found) is dict else ("[{}]", found)
+            left += [(place + form.format(at), one) for at, one in enumerate(inner)]
     return "a part of the value"

@@ -39,7 +39,7 @@ def check_readable(parts: list[Any], outer: type, inner: type) -> None:
     except Exception as error:
         if is_interrupt(error):
             raise
-        raise Unreadable(f"cannot store a {outer.__qualname__}, because pickle cannot load it again: {error}") from error
+        raise Unreadable(f"cannot store a {outer.__qualname__}, because pickle cannot load it again: {type(error).__name__}") from error
     if len(_readable) >= CACHE_CHECKED_TYPES_MAX:
         _readable.clear()
     _readable.add((outer, inner))

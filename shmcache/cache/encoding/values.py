@@ -113,8 +113,8 @@ def _decoded(kind: int, data: bytes, at: int) -> Any:
 
 
 def _refusal(value: object, error: Exception) -> DataError:
-    """For an error of `pickle.dumps`."""
-    text = f"cannot store a {type(value).__qualname__}: {error}"
+    """For an error of `pickle.dumps`, whose text may show the value."""
+    text = f"cannot store a {type(value).__qualname__}: pickling raised {type(error).__name__}"
     if isinstance(error, pickle.UnpicklingError):
         return pickles.Unreadable(f"{text}. Pickle cannot load it again")
     if isinstance(error, pickle.PicklingError):

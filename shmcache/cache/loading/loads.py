@@ -21,6 +21,7 @@ from ...limits import (
 )
 from ...protocol import forks
 from ...protocol.forks import is_before_fork
+from ...protocol.redaction import redacted
 from ...protocol.wire.frames import stamp_before
 from ..arguments import Key, Rules, expiry, listed
 from ..background import Command, Renewal
@@ -37,7 +38,7 @@ from ..store import NO_ENTRY, Entry, Store
 from .flights import Flight, Outcome
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
 from .nesting import Load, blocks_a_load, current_runner, enclosing, may_wait
-from .rows import Row, tag_of
+from .rows import Row, function_name, tag_of
 from .scopes import own_scope, refreshes_inline
 from .spellings import spelled, values_in
 from .variants import variant_key, variant_rules
@@ -164,19 +165,19 @@ async def compute_many(
     try:
         keys = [pattern.format(argument) for argument in wanted]
     except (LookupError, AttributeError, ValueError) as error:
-        raise DataError(f'key must be a pattern such as "user:{{}}"; {pattern!r:.80} raises {error!r}') from None
+        raise DataError(f'key must be a pattern such as "user:{{}}"; this one raises {type(error).__name__}') from error
     for argument, key in zip(wanted, keys, strict=True):
         if not isinstance(argument, str | bytes):
-            refuse_address(key, pattern)
+            refuse_address(key, load_many)
         if has_mask(key) and not has_mask(pattern) and not _is_shown(argument):
-            raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
+            raise DataError(f"a key of {function_name(load_many)} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
         fingerprint = loader_fingerprint(load_many, store.state.is_shared_by_projects)
         store = type(store)(store.driver, with_release(fingerprint, store.state.release))
     name_of = dict(zip(wanted, map(store.state.name, keys), strict=True))
     by_name, keys = {name: argument for argument, name in name_of.items()}, list(dict.fromkeys(keys))
     if pattern in keys or (len(keys) < len(wanted) and any(spelled(one) != spelled(by_name[name_of[one]]) for one in wanted)):
-        raise DataError(f"the pattern {pattern!r:.80} gives several arguments the same key")
+        raise DataError(f"the key pattern of {function_name(load_many)} gives several arguments the same key")
 
     async def loader(names: Sequence[bytes]) -> Sequence[Any]:
         missing = [by_name[name] for name in names]
@@ -211,6 +212,10 @@ class _Call:
         self._is_background = False
         self._has_stopped_waiting = False
 
+    def _about(self, name: bytes) -> tuple[str, bytes]:
+        """The subject of a warning or an error, for `redacted`."""
+        return function_name(self._function), name
+
     # --- stale values -------------------------------------------------------------------------------
     def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
         """The values that can be returned at once. Stale ones among them are refreshed in the background."""
@@ -234,7 +239,7 @@ class _Call:
             except Exception as error:
                 if is_interrupt(error):
                     raise
-                self._state.warn("a refresh failed; the stale value is kept", error)
+                self._state.warn("a refresh failed; the stale value is kept", (self._about(min(claimed)), error))
             finally:
                 for name in claimed:
                     self._state.refreshes.release(name, 0 if name in loaded else REFRESH_REST_MS / 1000)
@@ -257,7 +262,7 @@ class _Call:
                     with Leases(self._driver, self._rules.load_timeout_ms) as leases:
                         await self._driver.persist(partial(attempt, leases), until)
             except Exception as error:
-                self._state.warn("a background refresh failed; the stale value is kept", error)
+                self._state.warn("a background refresh failed; the stale value is kept", (self._about(min(entries)), error))
 
         def ended() -> None:
             for name in entries:
@@ -394,8 +399,8 @@ class _Call:
         if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) > 0:
             return left_ms
         if self._rules.times_out:
-            raise CacheTimeout(f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout")
-        self._state.warn(f"a caller has waited {most_ms / 1000:g} s for other loads, and now loads too. Set load_timeout above a load's duration", name)
+            raise CacheTimeout(f"other callers have been loading {redacted(self._about(name))} for {most_ms / 1000:g} s, which is twice load_timeout")
+        self._state.warn(f"a caller has waited {most_ms / 1000:g} s for other loads, and now loads too. Set load_timeout above a load's duration", self._about(name))
         self._has_stopped_waiting = True
         return 0
 
@@ -411,7 +416,7 @@ class _Call:
             is_caller, is_repeated = own[-1].runner == current_runner(), len(own) > 1
             if is_caller or time.monotonic() >= until or not may_wait(own[-1], blocks=blocks, is_repeated=is_repeated):
                 if is_caller or is_repeated:
-                    raise LoadFailed("RecursionError", f"the load of {name!r:.80} requests its own key")
+                    raise LoadFailed("RecursionError", f"the load of {redacted(self._about(name))} requests its own key")
                 self._has_stopped_waiting = True
                 return True
             # The load may begin to await this task at any time.
@@ -458,7 +463,7 @@ class _Call:
     def _note_unstored(self, names: Sequence[bytes], reason: object) -> None:
         if names:
             self._unstored.update(names)
-            self._state.note_unstored(len(names), (names[0], reason))
+            self._state.note_unstored(len(names), (self._about(names[0]), reason))
 
     async def _stored_as(self, name: bytes, value: Any, tags: Generations | None) -> Command | None:
         """The last arguments of its FILL or SET; None if it is not to be stored."""

@@ -68,6 +68,7 @@ class Reuse(NamedTuple):
     rules: Rules
     fingerprint: bytes
     accepted: Accepted
+    function_name: str
 
     def accept(self, name: bytes, stored: bytes, stamp: int) -> None:
         self.accepted.add(name, self.fingerprint, stored, stamp)

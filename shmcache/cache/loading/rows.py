@@ -52,3 +52,8 @@ def row_name(prefix: bytes, load: Any) -> bytes:
     # multiprocessing gives a script another name in the processes that it spawns.
     module = "__main__" if module == "__mp_main__" else module or "builtins"
     return prefix + f"{module}.{name}(*)".encode("utf-8", "surrogatepass")
+
+
+def function_name(load: object) -> str:
+    """For logs and error messages."""
+    return row_name(b"", load).decode("utf-8", "replace")
