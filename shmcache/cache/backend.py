@@ -229,7 +229,7 @@ class Mutex:
 
     def release(self) -> None:
         if not self._permits:
-            raise RuntimeError(f"the mutex of {self._key!r:.80} is not held")
+            raise RuntimeError("the mutex is not held")
         self._give_back(self._permits.pop(0))
 
     def locked(self) -> bool:

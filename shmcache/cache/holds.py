@@ -26,6 +26,7 @@ from ..limits import (
     PERMIT_TTL_S_MAX,
 )
 from ..protocol.clock import real_seconds
+from ..protocol.redaction import redacted
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .drivers import Driver, run
@@ -81,7 +82,7 @@ class _Guard(ABC):
         if len(holds) == 1:
             return holds[0]
         if not holds:
-            raise LockError(f"{self.name!r:.80} is not held", self.name)
+            raise LockError(f"lock or semaphore {redacted(self.name)} is not held", self.name)
         owner = _owner()
         return next((hold for hold in holds if hold.owner == owner), holds[0])
 
@@ -95,7 +96,7 @@ class _Guard(ABC):
 
     async def _enter(self, driver: Driver) -> Self:
         if not await self._acquire(driver, self._timeout_ms):
-            raise LockTimeout(f"{self.name!r:.80} could not be acquired within {self._timeout_ms / 1000:g} s", self.name)
+            raise LockTimeout(f"lock or semaphore {redacted(self.name)} could not be acquired within {self._timeout_ms / 1000:g} s", self.name)
         return self
 
     async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
@@ -239,7 +240,7 @@ class Lock(_Guard):
     async def _give_back(self, driver: Driver, hold: _Hold) -> None:
         (was_held,), is_repeated = await driver.persevere([("DELEX", self.name, "IFEQ", hold.holder)])
         if not was_held and not is_repeated:
-            raise LockLost(f"{self.name!r:.80} expired or was deleted before it was released", self.name)
+            raise LockLost(f"lock {redacted(self.name)} expired or was deleted before it was released", self.name)
 
 
 class Semaphore(_Guard):
@@ -276,9 +277,9 @@ class Semaphore(_Guard):
             assert isinstance(hold.renewal, PermitRenewal)
             was_held = await hold.renewal.release(driver)
         except ReadOnly as error:
-            raise LockLost(f"a permit of {self.name!r:.80} ended when its server became a replica", self.name) from error
+            raise LockLost(f"a permit of semaphore {redacted(self.name)} ended when its server became a replica", self.name) from error
         if not was_held:
-            raise LockLost(f"a permit of {self.name!r:.80} expired, or was lost in a restart, before it was released", self.name)
+            raise LockLost(f"a permit of semaphore {redacted(self.name)} expired, or was lost in a restart, before it was released", self.name)
 
 
 class BlockingLock(Lock, _BlockingGuard):

@@ -15,6 +15,7 @@ from ..client.routing.url import Address, parse
 from ..errors import ConfigError, DataError, TooStale
 from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol import forks
+from ..protocol.redaction import redacted
 from ..protocol.shm.names import is_automatic
 from ..protocol.wire.needs import Ack
 from . import switch
@@ -311,11 +312,13 @@ class State:
         return self.counts | near | {"hits": self.counts["hits"] + self._detached.hits + near.get("near_hits", 0)}
 
     def warn(self, text: str, reason: object, every_s: float = CACHE_WARNING_EVERY_S) -> None:
-        """Log a warning, unless one with this text was logged lately."""
+        """Log a warning, unless one with this text was logged lately. Only DEBUG shows the keys and texts in `reason`."""
         now = time.monotonic()
         if text not in self._warned_at or now >= self._warned_at[text] + every_s:
             self._warned_at[text] = now
-            _log.warning("shmcache: %s: %.500r", text, reason)
+            _log.warning("shmcache: %s: %.500s", text, redacted(reason))
+            error = reason[-1] if isinstance(reason, tuple) else reason
+            _log.debug("shmcache: details of that warning: %.500r", reason, exc_info=error if isinstance(error, Exception) else None)
 
     def note_unstored(self, count: int, reason: object) -> None:
         """So many results of a load are returned to their callers, but not stored."""

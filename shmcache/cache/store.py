@@ -21,6 +21,7 @@ from ..errors import (
     WrongType,
 )
 from ..limits import FUNCTION_TAG_S
+from ..protocol.redaction import redacted
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at
@@ -173,7 +174,7 @@ class Store:
             elif other and not (self._reuse and self._reuse.is_same_call(other)):
                 objection = "the value has another fingerprint: code, settings, captured values, project or the state of an argument differ"
                 if self._warns:
-                    self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
+                    self.state.warn(_OTHER_FINGERPRINT, (self._reuse.function_name if self._reuse else "", name), math.inf)
             elif not standing.issuperset(envelope.tags):
                 objection = "one of the value's tags was deleted or evicted, or cache_clear() was called"
             elif one:
@@ -447,12 +448,12 @@ class Store:
                     return True
                 (entry,) = await self.read([name])
                 if entry.is_usable() and is_repeated:
-                    raise OutcomeUnknown(f"add of {key!r:.80} met a failover; the key's value may be this caller's or another's")
+                    raise OutcomeUnknown(f"add of key {redacted(name)} met a failover; the key's value may be this caller's or another's")
                 if entry.is_usable():
                     return False
         except UNREACHED as error:
             if is_repeated and not isinstance(error, OutcomeUnknown):
-                raise OutcomeUnknown(f"add of {key!r:.80} may have stored its value: {error}") from error
+                raise OutcomeUnknown(f"add of key {redacted(name)} may have stored its value: {error}") from error
             if (is_writing and isinstance(error, OutcomeUnknown)) or retries():
                 raise
             state.tolerate(error)
@@ -487,7 +488,7 @@ class Store:
             self.state.tolerate(error)
             self.state.counts["dropped"] += life_ms is not None
             if is_writing and isinstance(error, OutcomeUnknown | CacheTimeout):
-                raise OutcomeUnknown(f"touch of {key!r:.80} may have changed the TTL: {error}") from error
+                raise OutcomeUnknown(f"touch of key {redacted(name)} may have changed the TTL: {error}") from error
         return False
 
     async def incr(self, key: Key, by: int, ttl: Ttl) -> int:
@@ -509,7 +510,7 @@ class Store:
             is_kept = entry.is_usable()
             old, envelope = (entry.value, entry.envelope) if is_kept else (0, Envelope())
             if type(old) is not int:
-                raise DataError(f"incr needs an int, and {key!r:.80} holds a {type(old).__name__}")
+                raise DataError(f"incr needs an int, and key {redacted(name)} holds a {type(old).__name__}")
             data = await Store(self.driver, envelope.fingerprint).encode(name, old + by, envelope.fresh_until_ms, envelope.tags)
             if await self.driver.call("SET", name, data, "IFSTAMP", entry.stamp, *(["KEEPTTL"] if is_kept else ends)):
                 return old + by

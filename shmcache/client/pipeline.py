@@ -8,7 +8,6 @@ from typing import Any, Final, Self
 from .._engine import Detour, EngineError, without_prefixes
 from ..errors import DataError, ResponseError, ShmcacheError
 from ..protocol.commands import LOCAL, SINGLE_KEY, Args
-from ..protocol.databases import bare
 from .commands.methods import CommandMethods
 from .core import LOCAL_SWEEPS, ClientCore
 from .pubsub.hub import PUBLISHING, publish_command, publisher, publishing_steps
@@ -254,6 +253,5 @@ def _read_or_error(route: LocalRoute, command: Args) -> Any:
 
 def _annotated(error: Exception, number: int, command: Args) -> Exception:
     if isinstance(error, ResponseError):
-        text = " ".join(repr(bare(part))[:40] if type(part) is bytes else str(part)[:40] for part in command[:4])
-        return type(error)(error.code, f"command # {number} ({text}) of the pipeline: {error.message}")
+        return type(error)(error.code, f"command # {number} ({command[0]!s:.40}) of the pipeline: {error.message}")
     return error

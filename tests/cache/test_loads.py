@@ -197,7 +197,7 @@ def test_a_failed_refresh_leaves_the_stale_value_and_rests(local, caplog):
     local.get_or_compute("k", lambda: "old", 0.001, stale=600, tags=["t"])
     wait_until(lambda: local.get_or_compute("k", fails, 1, stale=600) == "old" and len(tries) == 2)
     assert tries[1][0] - tries[0][0] > 0.95 and tries[0][1] == 7
-    assert caplog.text.count("the source is down") == 1
+    assert caplog.text.count("OSError") == 1
     local.delete_tag("t")
     with pytest.raises((LoadFailed, OSError), match="the source is down"):
         local.get_or_compute("k", fails, 1, stale=600)

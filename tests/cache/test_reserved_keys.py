@@ -25,7 +25,7 @@ LIKE_RESERVED = ["8 bytes.", "ääää", 12345678, -1234567, b"", b"\xff2345678"
 def test_no_call_reads_or_replaces_a_tag(cache):
     cache.set("post", 1, tags=["rust"])
     for call in CALLS:
-        with pytest.raises(DataError, match=r"'tag:rust' is used both for a value and for the tag 'rust'"):
+        with pytest.raises(DataError, match="is used both for a value and for a tag"):
             call(cache, "tag:rust")
     assert cache.get("post") == 1
     assert cache.delete("tag:rust") and cache.get("post") is None

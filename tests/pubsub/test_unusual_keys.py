@@ -72,3 +72,4 @@ def test_a_name_that_fits_no_message_is_a_logged_gap(nodes: Nodes) -> None:
         assert (gap["type"], gap["data"]) == ("missed", 1)
         assert receive(subscriber)["channel"] == PREFIX + b"last"
     wait_until(lambda: "the key is too long" in nodes["primary"].log())
+    assert LONGEST[:20].decode() not in nodes["primary"].log()

@@ -66,9 +66,8 @@ def as_users(key: bytes, data: bytes) -> bytes:
 
 
 def collision(key: bytes) -> DataError:
-    text = key.decode("utf-8", "backslashreplace")
-    kind, _, name = text.partition(":")
+    kind = key.partition(b":")[0].decode("utf-8", "backslashreplace")
     return DataError(
-        f"the key {text!r:.120} is used both for a value and for the {kind} {name!r:.120}: keys that begin "
+        f"a key is used both for a value and for a {kind}: keys that begin "
         f"with {kind}: are reserved for {kind}s, so give the value another key"
     )

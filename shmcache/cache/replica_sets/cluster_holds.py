@@ -7,6 +7,7 @@ from typing import Any
 from ...errors import CacheTimeout, ShmcacheError
 from ...limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_CONFIRMATIONS_MAX, LOCK_WAIT_MS, PERMIT_CLUSTER_MS
 from ...protocol.clock import real_seconds
+from ...protocol.redaction import redacted
 from ..background import Command, Renewal
 from ..drivers import Driver
 from ..loading.leases import LOAD
@@ -37,7 +38,7 @@ async def confirm_lock(driver: Driver, renew: Command, ttl_ms: int) -> int | Non
         if (time.monotonic() - began) * 2000 < ttl_ms:
             return int(found[1])
     raise CacheTimeout(
-        f"confirming the lock {name!r:.80} takes more than half of its ttl, {ttl_ms / 1000:g} s"
+        f"confirming the lock {redacted(name)} takes more than half of its ttl, {ttl_ms / 1000:g} s"
     )
 
 

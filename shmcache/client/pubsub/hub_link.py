@@ -277,7 +277,7 @@ class HubLink:
                 yield from self.send_steps()
         if refused := [name_of(one.topic) for one in entries if one.refused and not one.refused & FOREIGN]:
             raise LimitExceeded(
-                f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused. "
+                f"{self.hub.where} has reached its subscription limit: {len(refused)} refused. "
                 f"A hub holds at most {CHANNEL_PATTERNS_MAX} patterns and {CHANNEL_TOPICS_MAX} topics"
             )
 

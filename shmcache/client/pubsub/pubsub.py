@@ -17,6 +17,7 @@ from ...errors import CacheTimeout, ConfigError, LimitExceeded, ShmcacheError, W
 from ...limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
 from ...protocol.clock import real_seconds
 from ...protocol.forks import leave_alone
+from ...protocol.redaction import redacted
 from ...protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from ..requests.arguments import Key, Value
 from ..requests.replies import Data
@@ -376,7 +377,7 @@ class PubSubCore(Generic[Data]):
 
 
 def _wrong_set(topic: bytes) -> WrongSet:
-    return WrongSet("WRONGSET", f"shard channel {name_of(topic)!r} belongs to another replica set")
+    return WrongSet("WRONGSET", f"shard channel {redacted(name_of(topic))} belongs to another replica set")
 
 
 def _parts(topics: list[bytes]) -> Iterator[list[bytes]]:

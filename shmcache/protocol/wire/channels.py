@@ -86,7 +86,7 @@ def check_name(name: bytes) -> bytes:
     if not check_length(name):
         raise BadChannel("a channel name must not be empty")
     if END in name:
-        raise BadChannel(f"channel {name[:40]!r} contains a zero byte")
+        raise BadChannel("a channel name must not contain a zero byte")
     return name
 
 

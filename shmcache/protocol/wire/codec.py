@@ -133,7 +133,7 @@ def _encode_result(result: Any) -> Any:
         return msgpack.ExtType(SET_EXT, _packb(list(result), default=_encode_result, strict_types=True))
     if isinstance(result, tuple):
         return list(result)
-    raise TypeError(f"not a result: {result!r}")
+    raise TypeError(f"not a result: {type(result).__name__}")
 
 
 def encode_results(results: Sequence[Any]) -> bytes:

@@ -6,6 +6,7 @@ from typing import Any
 
 from ..._engine import HubCore
 from ...limits import CHANNEL_EVENT_S, CHANNEL_STATS_MAX
+from ...protocol.redaction import redacted
 from ...protocol.wire.channels import EVENTS_CHANNEL, name_of
 
 
@@ -20,9 +21,9 @@ class Losses:
         """Count a notification whose channel name does not fit into a message, and log at powers of two."""
         self._long_names += 1
         if self._long_names.bit_count() == 1:
-            start = channel[:64].decode("utf-8", "replace")
+            name = redacted(channel)
             self._log.warning(
-                "keyspace notification dropped: the key is too long", channel=start, total=self._long_names
+                "keyspace notification dropped: the key is too long", channel=name, total=self._long_names
             )
 
     def report(self, topic: bytes, count: int, now: float) -> None:
@@ -44,4 +45,5 @@ class Losses:
             name, count = name_of(topic).decode("utf-8", "replace"), self.unreported.pop(topic)
             event = {"event": "dropped", "kind": topic[:1].decode("latin-1"), "channel": name, "count": count}
             self._core.announce(EVENTS_CHANNEL, json.dumps(event).encode())
-            self._log.warning("a subscriber is too slow: messages dropped", channel=name, count=count)
+            digest = redacted(name_of(topic))
+            self._log.warning("a subscriber is too slow: messages dropped", channel=digest, count=count)
