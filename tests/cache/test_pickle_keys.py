@@ -82,8 +82,9 @@ def test_a_value_that_pickle_refuses_gets_advice(shared):
 
     with pytest.raises(DataError, match="top level of a module"):
         shared(pickle=NEW).set("key", Local(1))
-    with pytest.raises(DataError, match=r"lock.*Store plain data"):
+    with pytest.raises(DataError, match=r"TypeError\. Store plain data") as raised:
         shared(pickle=NEW).set("key", Point(threading.Lock()))
+    assert "lock" in str(raised.value.__cause__)
 
 
 def test_variable_file_and_argument_are_the_same_key(shared, monkeypatch, key_file):

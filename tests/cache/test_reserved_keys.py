@@ -34,7 +34,7 @@ def test_no_call_reads_or_replaces_a_tag(cache):
 def test_no_call_reads_or_replaces_a_lock(cache, local):
     with local.lock("import"):
         for call in CALLS:
-            with pytest.raises(DataError, match="for the lock 'import'"):
+            with pytest.raises(DataError, match="used both for a value and for a lock"):
                 call(cache, "lock:import")
 
 
@@ -58,21 +58,21 @@ def test_a_value_is_not_taken_for_a_tag_or_lock(local, value):
         lambda: local.set("post", 1, 3600, tags=["a"]),
         lambda: local.get_or_compute("post", list, tags=["a"]),
     ):
-        with pytest.raises(DataError, match="for the tag 'a'"):
+        with pytest.raises(DataError, match="used both for a value and for a tag"):
             store()
     assert local.get("tag:a") == value and 40 < local.ttl("tag:a") <= 50
 
 
 def test_the_first_call_that_tags_a_key_with_itself_raises(cache):
-    with pytest.raises(DataError, match="for the tag 'a'"):
+    with pytest.raises(DataError, match="used both for a value and for a tag"):
         cache.get_or_compute("tag:a", list, tags=["a"])
-    with pytest.raises(DataError, match="for the tag 'b'"):
+    with pytest.raises(DataError, match="used both for a value and for a tag"):
         cache.set("tag:b", 1, tags=["b"])
 
 
 def test_a_lock_does_not_wait_for_a_value(local):
     local.set("lock:door", {"open": True})
-    with pytest.raises(DataError, match="for the lock 'door'"):
+    with pytest.raises(DataError, match="used both for a value and for a lock"):
         local.lock("door", timeout=1).acquire()
     assert local.get("lock:door") == {"open": True}
 

@@ -159,7 +159,7 @@ def test_a_blocking_call_does_not_wait_for_a_task_of_its_thread(local, in_loop, 
 def test_nor_for_a_task_of_the_same_cache(in_loop):
     async def main(cache):
         task, may_end = await started(lambda load: cache.get_or_compute("k", load))
-        own = cache.memoize(key="k")(lambda: "own")
+        own = cache.memoize(key="k", load_timeout=1)(lambda: "own")
         assert (own(), own.refresh()) == ("own", "own")
         may_end.set()
         assert await task == "task"

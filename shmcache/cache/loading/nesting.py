@@ -34,7 +34,7 @@ forks.after_fork(asking_tasks.clear)
 
 
 def blocks_a_load() -> bool:
-    """Whether a blocking wait would stop another task's load. Any load of any process may depend on that one."""
+    """Whether a blocking wait would stop another task's load. Any other load may depend on that one."""
     thread, task = current_runner()
     return any(one[0] == thread and one[1] != id(task) for one in asking_tasks.copy().values())
 
