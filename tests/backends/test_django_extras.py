@@ -172,10 +172,14 @@ def test_a_lock_is_neither_a_hit_nor_a_miss(url, client):
     def lookups():
         return client.info()["keyspace_hits"], client.info()["keyspace_misses"]
 
-    before = lookups()
-    with Cache(url, {}).lock("job", timeout=100) as lock:
-        assert lock.owned() and lock.extend(1)
-    assert not lock.locked() and lookups() == before
+    def is_uncounted():
+        before = lookups()
+        with Cache(url, {}).lock("job", timeout=100) as lock:
+            assert lock.owned() and lock.extend(1)
+        return not lock.locked() and lookups() == before
+
+    # A TCP cache of an earlier test may report its counts at any time.
+    assert any(is_uncounted() for _ in range(5))
 
 
 def test_a_failed_call_invalidates_only_what_it_made_outdated():
