@@ -15,6 +15,7 @@ from .shm.directory import DirectorySnapshot
 from .shm.names import caches_name, cluster_name
 from .shm.presence import join
 from .shm.regions import opened, status_of
+from .threads import locked
 
 _shared: "dict[tuple[object, ...], weakref.ref[Reader]]" = {}
 """The readers of this process's clients, by the identity of their regions."""
@@ -38,7 +39,7 @@ def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client:
     The clients of a process share one reader of the same regions. `replaces`: a reader that is not to be returned again.
     """
     try:
-        return _shared_reader(snapshot, decode, replaces) if as_client else _new_reader(snapshot, decode, as_client=False)
+        return locked(_sharing, _shared_reader, snapshot, decode, replaces) if as_client else _new_reader(snapshot, decode, as_client=False)
     except FileNotFoundError:
         raise InstanceNotFound(f"instance {snapshot.instance!r} has no regions (yet)") from None
     except EngineLayoutMismatch as error:
@@ -61,17 +62,16 @@ def has_served_slots(instance: str) -> bool:
 
 
 def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:
-    with _sharing:
-        # An inode number is not used again while its object is mapped.
-        inodes = [status_of(name).st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
-        key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes, _cluster_inode(snapshot))
-        reader = _shared[key]() if key in _shared else None
-        if reader is None or reader is replaces:
-            reader = _new_reader(snapshot, decode, as_client=True)
-            for unmapped in [known for known, reference in list(_shared.items()) if reference() is None]:
-                _shared.pop(unmapped, None)
-            _shared[key] = weakref.ref(reader)
-        return reader
+    # An inode number is not used again while its object is mapped.
+    inodes = [status_of(name).st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
+    key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes, _cluster_inode(snapshot))
+    reader = _shared[key]() if key in _shared else None
+    if reader is None or reader is replaces:
+        reader = _new_reader(snapshot, decode, as_client=True)
+        for unmapped in [known for known, reference in list(_shared.items()) if reference() is None]:
+            _shared.pop(unmapped, None)
+        _shared[key] = weakref.ref(reader)
+    return reader
 
 
 def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -> Reader:

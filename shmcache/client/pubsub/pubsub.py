@@ -18,6 +18,7 @@ from ...limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, 
 from ...protocol.clock import real_seconds
 from ...protocol.forks import leave_alone
 from ...protocol.redaction import redacted
+from ...protocol.threads import locked, start_sole
 from ...protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from ..requests.arguments import Key, Value
 from ..requests.replies import Data
@@ -26,8 +27,8 @@ from ..routing.exchange import Deadline
 from ..routing.hub_route import HubRoute
 from .hub import as_bytes, asking, asking_steps, refused_steps
 from .hub_link import PAUSE, TOPICS_AT_ONCE, Call, HubLink, PubSubSteps, Readable, Subscribing
-from .subscriber import Ending, Entry, Events, Handler, Missed, PubSubMessage, Subscriber
-from .waiters import ThreadWaiters, Waiters
+from .subscriber import Ending, Entry, Event, Events, Handler, Missed, PubSubMessage, Subscriber
+from .waiters import ThreadWaiters, Waiters, WakeUp
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
@@ -73,10 +74,15 @@ class PubSubCore(Generic[Data]):
     def _discard_unread(self, is_emptied: bool) -> None:
         """On `memory://`, one test's messages do not reach the next test."""
         if is_emptied:
-            with self._own_waiters().lock:
-                self._events.clear()
-                while any(link.drain() for link in self._links.values()):
-                    self._events.clear()
+            self._locked(self._discard)
+
+    def _discard(self) -> None:
+        self._events.clear()
+        while any(link.drain() for link in self._links.values()):
+            self._events.clear()
+
+    def _locked[Result](self, function: Callable[[], Result]) -> Result:
+        return locked(self._own_waiters().lock, function)
 
     @property
     def _session(self) -> Session:
@@ -85,10 +91,7 @@ class PubSubCore(Generic[Data]):
     @property
     def subscribed(self) -> bool:
         """Whether there are subscriptions or unread messages."""
-        if self._events:
-            return True
-        with self._own_waiters().lock:
-            return bool(self._count() or self._subscribing or self._events)
+        return bool(self._events or self._locked(lambda: self._count() or self._subscribing or self._events))
 
     @property
     def channels(self) -> dict[Data, Handler | None]:
@@ -106,8 +109,7 @@ class PubSubCore(Generic[Data]):
         return self._named(SHARD)
 
     def _named(self, kind: bytes) -> dict[Data, Handler | None]:
-        with self._own_waiters().lock:
-            return {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind}
+        return self._locked(lambda: {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind})
 
     def _entries(self) -> Iterator[Entry]:
         return (entry for link in self._links.values() for entry in link.state.entries.values())
@@ -368,12 +370,11 @@ class PubSubCore(Generic[Data]):
         return is_done
 
     def _reset(self) -> None:
-        with self._own_waiters().lock:
-            while self._links:
-                self._links.popitem()[1].close()
-            self._events.clear()
-            self._move_at = math.inf
-            self._waiters.before_close()
+        while self._links:
+            self._links.popitem()[1].close()
+        self._events.clear()
+        self._move_at = math.inf
+        self._waiters.before_close()
 
 
 def _wrong_set(topic: bytes) -> WrongSet:
@@ -400,32 +401,42 @@ class PubSub(PubSubCore[Data]):
     def _drive(self, steps: PubSubSteps) -> Any:
         waiters = self._own_waiters()
         assert type(waiters) is ThreadWaiters
-        answer = wake_up = None
+        answer: object = None
+        wake_up: WakeUp | None = None
+
+        def advance() -> Call | tuple[dict[int, object], float]:
+            nonlocal wake_up
+            if wake_up is not None:
+                waiters.leave(wake_up)
+                wake_up = None
+            step = steps.throw(answer) if isinstance(answer, ShmcacheError) else steps.send(answer)
+            if type(step) is Call:
+                waiters.wake()
+                return step
+            plan, wake_up = step.plan(), waiters.enter()
+            return plan
+
         try:
             while True:
-                with waiters.lock:
-                    if wake_up is not None:
-                        waiters.leave(wake_up)
-                        wake_up = None
-                    step = steps.throw(answer) if isinstance(answer, ShmcacheError) else steps.send(answer)
-                    answer = None
-                    if type(step) is Readable:
-                        plan, wake_up = step.plan(), waiters.enter()
-                    else:
-                        waiters.wake()
+                step, answer = locked(waiters.lock, advance), None
                 if type(step) is Call:
                     try:
                         answer = self._client._drive(step.steps)
                     except ShmcacheError as error:
                         answer = error
                 elif wake_up is not None:
-                    wake_up.wait(*plan)
+                    wake_up.wait(*step)
         except StopIteration as stop:
             return stop.value
         finally:
-            with waiters.lock:
-                steps.close()
-                waiters.wake()
+            locked(waiters.lock, self._finish, steps)
+
+    def _finish(self, steps: PubSubSteps) -> None:
+        steps.close()
+        self._waiters.wake()
+
+    def _take(self) -> Event | None:
+        return self._events.take() if self._events else None
 
     def subscribe(
         self,
@@ -484,10 +495,7 @@ class PubSub(PubSubCore[Data]):
         """
         until = self._until(timeout)
         while True:
-            found = None
-            if self._events:
-                with self._own_waiters().lock:
-                    found = self._events.take() if self._events else None
+            found = locked(self._own_waiters().lock, self._take) if self._events else None
             if (found := found or self._drive(self._message_steps(until))) is None:
                 return None
             message, handler, _ = found
@@ -528,12 +536,13 @@ class PubSub(PubSubCore[Data]):
                 exception_handler, daemon = third, False
             return self.run_in_thread(None, callback, daemon or sleep_time is True, exception_handler)
         thread = PubSubThread(self, callback, sleep_time, daemon, exception_handler)
-        thread.start()
+        if not start_sole(thread, {}):
+            raise RuntimeError("can't start new thread")
         return thread
 
     def close(self) -> None:
         """Unsubscribe from everything and close the socket. The subscriber can be used again."""
-        self._reset()
+        self._locked(self._reset)
 
     reset = close
 
@@ -560,10 +569,10 @@ class PubSubThread(threading.Thread):
         super().__init__(name="shmcache-pubsub", daemon=daemon)
         self._pubsub, self._callback, self._sleep_time = pubsub, callback, max(sleep_time, POLL_S_MIN)
         self._exception_handler = exception_handler
-        self._stop_asked = threading.Event()
+        self._is_stop_asked = False
 
     def run(self) -> None:
-        while not self._stop_asked.is_set():
+        while not self._is_stop_asked:
             try:
                 message = self._pubsub.get_message(ignore_subscribe_messages=True, timeout=self._sleep_time)
                 if message is not None and self._callback is not None:
@@ -577,4 +586,4 @@ class PubSubThread(threading.Thread):
 
     def stop(self) -> None:
         """Ask the thread to exit. It closes its subscriber."""
-        self._stop_asked.set()
+        self._is_stop_asked = True

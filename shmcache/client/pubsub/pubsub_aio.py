@@ -8,6 +8,7 @@ from typing import Any, Self
 
 from ...errors import ShmcacheError
 from ...limits import CLIENT_READS_PER_TURN_MAX
+from ...protocol.threads import locked
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
 from ..requests.arguments import Key, Value
 from ..requests.replies import Data
@@ -37,8 +38,7 @@ class PubSub(PubSubCore[Data]):
         answer = None
         try:
             while True:
-                with waiters.lock:
-                    step = steps.throw(answer) if isinstance(answer, ShmcacheError) else steps.send(answer)
+                step = locked(waiters.lock, steps.throw if isinstance(answer, ShmcacheError) else steps.send, answer)
                 answer = None
                 if type(step) is Readable:
                     await waiters.wait(*step.plan())
@@ -144,7 +144,7 @@ class PubSub(PubSubCore[Data]):
 
     async def close(self) -> None:
         """Unsubscribe from everything and close the socket. The subscriber can be used again."""
-        self._reset()
+        self._locked(self._reset)
 
     aclose = reset = close
 

@@ -11,6 +11,7 @@ from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_int
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
 from ...protocol.connections import libzmq
 from ...protocol.forks import leave_alone
+from ...protocol.threads import exclusive
 from ...protocol.wire.frames import CONTROL, READ_ONLY, request_id_of
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import Opening, same_path
@@ -156,7 +157,7 @@ class LoopChannels:
         self._thread = threading.current_thread()
         """Of `loop`."""
         self._guests: dict[asyncio.AbstractEventLoop, LoopChannels] = {}
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._closing: dict[str, Channel] = {}
         """Channels that `close` has left to the calls that still wait for a reply."""
         self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
@@ -224,17 +225,18 @@ class LoopChannels:
         return await self._of_this_loop()._drive(steps, inbox or Inbox(), [], {})
 
     def _of_this_loop(self) -> "LoopChannels":
-        if (loop := asyncio.get_running_loop()) is self.loop:
-            return self
-        with self._lock:
-            if loop in self._guests:
-                return self._guests[loop]
-            for ended in [known for known, guest in self._guests.items() if guest._is_abandoned]:
-                self._guests.pop(ended)._close_all()
-            own = self if self._is_abandoned else self._guests.setdefault(loop, LoopChannels(self.access))
-            own._close_all()
-            own.loop, own._thread, own._timer = loop, threading.current_thread(), SharedTimer()
-            return own
+        return self if (loop := asyncio.get_running_loop()) is self.loop else self._of_other_loop(loop)
+
+    @exclusive
+    def _of_other_loop(self, loop: asyncio.AbstractEventLoop) -> "LoopChannels":
+        if loop in self._guests:
+            return self._guests[loop]
+        for ended in [known for known, guest in self._guests.items() if guest._is_abandoned]:
+            self._guests.pop(ended)._close_all()
+        own = self if self._is_abandoned else self._guests.setdefault(loop, LoopChannels(self.access))
+        own._close_all()
+        own.loop, own._thread, own._timer = loop, threading.current_thread(), SharedTimer()
+        return own
 
     @property
     def _is_abandoned(self) -> bool:
@@ -357,21 +359,21 @@ class LoopChannels:
         for pool in self._pools.values():
             pool.take()
         leave_alone((self._channels, self._guests))
-        self._channels, self._guests, self._lock = {}, {}, threading.Lock()
+        self._channels, self._guests, self._lock = {}, {}, threading.RLock()
         self.loop = None
 
+    @exclusive
     def close(self) -> None:
         """Calls in flight still get their replies, and then close their channels."""
-        with self._lock:
-            for own in (self, *self._guests.values()):
-                if own.loop is None or own._is_abandoned:
-                    own._close_all()
-                elif own.loop is asyncio._get_running_loop():
-                    own._begin_close()
-                else:
-                    # The loop may have been closed just now.
-                    with contextlib.suppress(RuntimeError):
-                        own.loop.call_soon_threadsafe(own._begin_close)
+        for own in (self, *self._guests.values()):
+            if own.loop is None or own._is_abandoned:
+                own._close_all()
+            elif own.loop is asyncio._get_running_loop():
+                own._begin_close()
+            else:
+                # The loop may have been closed just now.
+                with contextlib.suppress(RuntimeError):
+                    own.loop.call_soon_threadsafe(own._begin_close)
 
     def _begin_close(self) -> None:
         self._closing, self.dispatchers = dict(self._channels), {}

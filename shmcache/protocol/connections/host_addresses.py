@@ -15,6 +15,7 @@ from typing import Final
 
 from ...limits import DNS_LOOKUPS_MAX, DNS_NAMES_MAX, DNS_PREFETCH_S, DNS_QUICK_S, DNS_REPEAT_S
 from .. import forks
+from ..threads import Latch, exclusive, start_sole
 
 Addresses = tuple[str, ...]
 """In the order of `preferred`."""
@@ -48,7 +49,7 @@ class _Name:
     addresses: Addresses = ()
     error: str = ""
     """Why the latest lookup has failed."""
-    lookup: threading.Event | None = None
+    lookup: Latch | None = None
     """Of the running lookup; it is set at the end."""
     ended_at: float = -inf
     is_slow: bool = False
@@ -59,33 +60,35 @@ class _Cache:
     def __init__(self) -> None:
         self.names: dict[str, _Name] = {}
         self.fallback: Callable[[str], Sequence[str]] = lambda _host: ()
-        self._lock, self._running = threading.Lock(), 0
+        self._lock = threading.RLock()
+        self._running: dict[str, threading.Thread] = {}
 
     def after_fork(self) -> None:
         """The threads are gone, and one of them may have held the lock."""
-        self._lock, self._running = threading.Lock(), 0
+        self._lock, self._running = threading.RLock(), {}
         for name in self.names.values():
             name.lookup = None
 
+    @exclusive
     def refresh(self, host: str, age_s: float) -> tuple[_Name, bool]:
         """Starts a lookup, unless one runs or has ended within `age_s`. Also returns whether it did."""
-        with self._lock:
-            if host not in self.names and len(self.names) >= DNS_NAMES_MAX:
-                del self.names[next(iter(self.names))]
-            name = self.names.setdefault(host, _Name())
-            if name.lookup or time.monotonic() - name.ended_at < age_s or self._running >= DNS_LOOKUPS_MAX:
-                return name, False
-            done = name.lookup = threading.Event()
-            self._running += 1
-        try:
-            threading.Thread(target=self._run, args=(host, name, done), name="resolve", daemon=True).start()
-        except RuntimeError as error:
-            # The process is at its limit of threads, or is exiting.
-            name.error = str(error)
-            self._end(name, done)
+        if host not in self.names and len(self.names) >= DNS_NAMES_MAX:
+            del self.names[next(iter(self.names))]
+        name = self.names.setdefault(host, _Name())
+        if (
+            host in self._running
+            or time.monotonic() - name.ended_at < age_s
+            or len(self._running) >= DNS_LOOKUPS_MAX
+        ):
+            return name, False
+        done = name.lookup = Latch()
+        thread = threading.Thread(target=self._run, args=(host, name, done), name="resolve", daemon=True)
+        if not start_sole(thread, self._running, host):
+            name.error = "cannot start a thread"
+            self._end(host, name, done)
         return name, True
 
-    def _run(self, host: str, name: _Name, done: threading.Event) -> None:
+    def _run(self, host: str, name: _Name, done: Latch) -> None:
         began = time.monotonic()
         try:
             found = [str(one[4][0]) for one in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
@@ -97,12 +100,12 @@ class _Cache:
                 name.addresses = ()
         finally:
             name.is_slow = time.monotonic() - began > DNS_QUICK_S
-            self._end(name, done)
+            self._end(host, name, done)
 
-    def _end(self, name: _Name, done: threading.Event) -> None:
-        with self._lock:
-            name.lookup, name.ended_at = None, time.monotonic()
-            self._running -= 1
+    @exclusive
+    def _end(self, host: str, name: _Name, done: Latch) -> None:
+        name.lookup, name.ended_at = None, time.monotonic()
+        self._running.pop(host, None)
         done.set()
 
 
