@@ -8,7 +8,6 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from concurrent.futures import Future
 from functools import cached_property, partial
 from importlib import import_module
 from inspect import isawaitable
@@ -16,7 +15,7 @@ from itertools import count
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
-from .._engine import Reader, is_interrupt
+from .._engine import Reader
 from ..client.core import NOT_READ, ClientCore
 from ..client.routing.exchange import Steps
 from ..client.routing.routes import LocalRoute
@@ -31,6 +30,7 @@ from ..errors import (
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_REVISIT_S, OUTAGE_REVISIT_WAIT_S
 from ..protocol.commands import SlotMap
 from ..protocol.connections.plain_sockets import is_monkey_patched
+from ..protocol.threads import Latch
 from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
 from .background import Command, start_thread
@@ -105,7 +105,7 @@ class Driver(ABC):
         """The value of what the client, or a load, has returned."""
 
     @abstractmethod
-    async def join(self, flight: Future[None], seconds: float) -> None:
+    async def join(self, flight: Latch, seconds: float) -> None:
         """Wait until it is done, or so long."""
 
     @abstractmethod
@@ -421,12 +421,8 @@ class ThreadDriver(Driver):
             return 0
         return wait_ms
 
-    async def join(self, flight: Future[None], seconds: float) -> None:
-        try:
-            flight.result(seconds)
-        except TimeoutError as error:
-            if is_interrupt(error):
-                raise
+    async def join(self, flight: Latch, seconds: float) -> None:
+        flight.wait(seconds)
 
     def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
         context, untrack = contextvars.copy_context(), exits.track(self.state, until)
@@ -482,14 +478,12 @@ class LoopDriver(Driver):
     async def result(self, returned: Any) -> Any:
         return await returned if isawaitable(returned) else returned
 
-    async def join(self, flight: Future[None], seconds: float) -> None:
+    async def join(self, flight: Latch, seconds: float) -> None:
         import asyncio
 
-        done = asyncio.wrap_future(flight)
-        try:
+        done = (loop := asyncio.get_running_loop()).create_future()
+        if flight.must_wait(partial(loop.call_soon_threadsafe, done.cancel)):
             await asyncio.wait([done], timeout=seconds)
-        finally:
-            done.cancel()
 
     async def _answered_here(self, commands: Sequence[Command]) -> dict[int, Any]:
         answers = await super()._answered_here(commands)

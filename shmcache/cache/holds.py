@@ -4,7 +4,6 @@ import math
 import os
 import threading
 from abc import ABC, abstractmethod
-from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
 from ..client.transport.turns import running_asyncio
@@ -27,6 +26,7 @@ from ..limits import (
 )
 from ..protocol.clock import real_seconds
 from ..protocol.redaction import redacted
+from ..protocol.threads import Latch
 from .arguments import Key, Seconds, key_bytes, milliseconds
 from .background import Command, Renewal
 from .drivers import Driver, run
@@ -109,7 +109,7 @@ class _Guard(ABC):
                 if left_ms < 1:
                     return False
                 if wait_ms and (real_seconds() - asked_at) * 2000 < wait_ms:
-                    await driver.join(Future(), min(_QUEUE_FULL_PAUSE_S, left_ms / 1000))
+                    await driver.join(Latch(), min(_QUEUE_FULL_PAUSE_S, left_ms / 1000))
                 wait_ms, asked_at = driver.begin_wait(int(min(left_ms, LOCK_WAIT_MS))), real_seconds()
             hold = _Hold(holder, *taken, _owner(), os.getpid())
             self._holds.append(hold)

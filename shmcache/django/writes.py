@@ -30,6 +30,7 @@ from ..client.transport.turns import end_turn
 from ..errors import ShmcacheError
 from ..limits import LOOP_WRITE_BYTES_MAX, LOOP_WRITE_ITEMS_MAX, LOOP_WRITE_PAUSE_S, LOOP_WRITE_TURN_S
 from ..protocol.shm.persistence import PersistenceRegion, Word
+from ..protocol.threads import locked
 
 Write = Callable[[Store], Coroutine[Any, Any, Any]]
 _SCALARS: Final = frozenset(
@@ -153,10 +154,9 @@ class ThreadWrites:
         unclaimed = {0: write}
 
         def forget() -> None:
-            with self._lock:
-                self._by_key[name].remove(write)
-                if not self._by_key[name]:
-                    del self._by_key[name]
+            self._by_key[name].remove(write)
+            if not self._by_key[name]:
+                del self._by_key[name]
 
         def call() -> Any:
             if unclaimed.pop(0, None) is None:
@@ -164,15 +164,14 @@ class ThreadWrites:
             try:
                 return write()
             finally:
-                forget()
+                locked(self._lock, forget)
 
-        with self._lock:
-            self._by_key.setdefault(name, set()).add(write)
+        locked(self._lock, lambda: self._by_key.setdefault(name, set()).add(write))
         try:
             yield call
         finally:
             if unclaimed.pop(0, None) is not None:
-                forget()
+                locked(self._lock, forget)
 
 
 class LoopWriter:

@@ -11,11 +11,13 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Any, Final, Literal
 
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_IDENTITIES_MAX
 from ...protocol import forks
+from ...protocol.threads import locked
 
 Numbering = Literal["ordinal", "reused", "random"]
 """ordinal: 0, 1, 2 ... until an object of the group has been freed, then random. Objects that come and go
@@ -110,11 +112,16 @@ def _sweep() -> None:
 
 
 def _before_collection(phase: str, details: dict[str, int]) -> None:
-    if phase == "start" and details["generation"] == _OLDEST_GENERATION and _lock.acquire(blocking=False):
+    if phase == "start" and details["generation"] == _OLDEST_GENERATION:
         try:
-            _sweep()
+            if _lock.acquire(blocking=False):
+                _sweep()
         finally:
-            _lock.release()
+            # As in `locked`, nothing precedes the release. Python ignores an exception in this callback anyway.
+            try:
+                _lock.release()
+            except RuntimeError:
+                pass
 
 
 def _new_number(group: _Group, numbering: Numbering) -> str:
@@ -128,32 +135,36 @@ def _new_number(group: _Group, numbering: Numbering) -> str:
     return next(number for number in map(str, count()) if number not in taken)
 
 
+def _exclusive[**Arguments, Result](function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+    return lambda *arguments, **named: locked(_lock, partial(function, *arguments, **named))
+
+
+@_exclusive
 def identify(name: str, objects: Sequence[object], numbering: Numbering) -> Identity:
     """The identity of these objects within the group with this name."""
     addresses, name = tuple(map(id, objects)), f"{numbering} {name}"
-    with _lock:
-        if name not in _groups and len(_groups) < FINGERPRINT_CACHE_ENTRIES:
-            _groups[name] = _Group()
-        group = _groups.get(name, _overflow)
-        if (known := group.identities.get(addresses)) and known.is_alive():
-            return known
-        _sweep()
-        alive = {key: identity for key, identity in group.identities.items() if identity.is_alive()}
-        group.has_lost_any |= numbering != "reused" and len(alive) < len(group.identities)
-        group.identities = alive
-        references, number = list(map(_reference, objects)), _new_number(group, numbering)
-        alive[addresses] = identity = Identity(references, number, group, dict.fromkeys(addresses))
-        return identity
+    if name not in _groups and len(_groups) < FINGERPRINT_CACHE_ENTRIES:
+        _groups[name] = _Group()
+    group = _groups.get(name, _overflow)
+    if (known := group.identities.get(addresses)) and known.is_alive():
+        return known
+    _sweep()
+    alive = {key: identity for key, identity in group.identities.items() if identity.is_alive()}
+    group.has_lost_any |= numbering != "reused" and len(alive) < len(group.identities)
+    group.identities = alive
+    references, number = list(map(_reference, objects)), _new_number(group, numbering)
+    alive[addresses] = identity = Identity(references, number, group, dict.fromkeys(addresses))
+    return identity
 
 
+@_exclusive
 def claim(identity: Identity, content: str) -> bool:
     """False if other live objects of the group had these contents first: the two may still diverge."""
-    with _lock:
-        rivals = [one for one in identity.group.identities.values() if one.content == content]
-        if identity not in rivals:
-            if rivals:
-                _sweep()
-            if any(rival.is_alive() for rival in rivals):
-                return False
-            identity.content = content
-        return True
+    rivals = [one for one in identity.group.identities.values() if one.content == content]
+    if identity not in rivals:
+        if rivals:
+            _sweep()
+        if any(rival.is_alive() for rival in rivals):
+            return False
+        identity.content = content
+    return True

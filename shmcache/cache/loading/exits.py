@@ -6,12 +6,11 @@ import functools
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from importlib import import_module
 from typing import NamedTuple
 
 from ...protocol import forks
-from ..interrupts import suppress_errors
+from ...protocol.threads import Latch
 
 
 class _Refresh(NamedTuple):
@@ -19,7 +18,7 @@ class _Refresh(NamedTuple):
     until: float
 
 
-_running: dict[Future[None], _Refresh] = {}
+_running: dict[Latch, _Refresh] = {}
 """The refreshes of threads. REFRESHES_MAX bounds those of each cache."""
 forks.after_fork(_running.clear)
 
@@ -27,12 +26,12 @@ forks.after_fork(_running.clear)
 def track(owner: object, until: float) -> Callable[[], None]:
     """Wait for a refresh at exit, at most `until` (monotonic). Returns the function to call at its end."""
     _register()
-    done: Future[None] = Future()
+    done = Latch()
     _running[done] = _Refresh(owner, until)
 
     def ended() -> None:
         _running.pop(done, None)
-        done.set_result(None)
+        done.set()
 
     return ended
 
@@ -44,8 +43,7 @@ def wait_for_refreshes(owner: object = None) -> None:
         return
     for done, refresh in _running.copy().items():
         if owner in (None, refresh.owner):
-            with suppress_errors(TimeoutError):
-                done.result(max(0, refresh.until - time.monotonic()))
+            done.wait(refresh.until - time.monotonic())
 
 
 @functools.cache

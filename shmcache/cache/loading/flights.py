@@ -3,10 +3,10 @@
 import math
 import time
 from collections import deque
-from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 from ...limits import REFRESHES_MAX
+from ...protocol.threads import Latch
 from ..failures import Failure
 
 
@@ -22,17 +22,15 @@ class Outcome(NamedTuple):
 
 
 class Flight:
-    """One load. Most have no joiner, so only joiners pay for a future."""
+    """One load. Most have no joiner, so only joiners pay for a latch."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | None = None
-        self._joiners: list[Future[None]] = []
+        self._joiners: list[Latch] = []
 
-    def join(self) -> Future[None] | None:
+    def join(self) -> Latch | None:
         """What to wait for; None if the load has ended."""
-        ended: Future[None] = Future()
-        # `end` would fail on a future that a cancelled joiner has cancelled.
-        ended.set_running_or_notify_cancel()
+        ended = Latch()
         # In the reverse order of `end`, so that one of the two sees the other.
         self._joiners.append(ended)
         return ended if self.outcome is None else None
@@ -40,7 +38,7 @@ class Flight:
     def end(self, outcome: Outcome) -> None:
         self.outcome = outcome
         for ended in self._joiners:
-            ended.set_result(None)
+            ended.set()
 
 
 class Flights:

@@ -178,3 +178,4 @@ class Leases:
             self._state.renewals.remove(renewal)
         if self._open and os.getpid() == self._pid:
             self._state.renewals.withdraw([("LEAVE", name, 0, "HOLDER", self._holder) for name in self._open])
+            self._open.clear()

@@ -4,7 +4,6 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -22,6 +21,7 @@ from ...limits import (
 from ...protocol import forks
 from ...protocol.forks import is_before_fork
 from ...protocol.redaction import redacted
+from ...protocol.threads import Latch
 from ...protocol.wire.frames import stamp_before
 from ..arguments import Key, Rules, expiry, listed
 from ..background import Command, Renewal
@@ -234,8 +234,7 @@ class _Call:
         loaded: dict[bytes, Any] = {}
         if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
             try:
-                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-                    loaded = await self._load_free(leases, claimed, is_refresh=True)
+                loaded = await self._leased(partial(self._load_free, entries=claimed, is_refresh=True))
             except Exception as error:
                 if is_interrupt(error):
                     raise
@@ -280,8 +279,7 @@ class _Call:
                 values |= {name: outcome.value for name, outcome in outcomes.items()}
                 return
             if len(missing) > 1 and len(missing) <= size:
-                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-                    values |= await self._load_free(leases, missing)
+                values |= await self._leased(partial(self._load_free, entries=missing))
                 names = [name for name in missing if name not in values]
                 entries = dict(zip(names, await self._store.read_or_miss(names), strict=True))
                 values |= self.usable(entries)
@@ -292,6 +290,16 @@ class _Call:
                 name, entry = missing.popitem()
                 self._waits_since = time.monotonic()
                 values[name] = await self.one(name, entry)
+
+    async def _leased[Result](self, work: Callable[[Leases], Awaitable[Result]]) -> Result:
+        leases = Leases(self._driver, self._rules.load_timeout_ms)
+        try:
+            with leases:
+                return await work(leases)
+        except BaseException:
+            # A signal may have interrupted the clean-up.
+            leases.__exit__()
+            raise
 
     async def _load_free(self, leases: Leases, entries: Mapping[bytes, Entry], *, is_refresh: bool = False) -> dict[bytes, Any]:
         """Load the keys that nobody else is loading."""
@@ -316,9 +324,18 @@ class _Call:
                         answer = await leases.ask_one(name, entry.stamp)
                         outcome = await (self._load_one(leases, name) if answer[0] == LOAD else self._wait(leases, name, entry, answer))
                     return store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
+            except BaseException:
+                # As in `_leased`, whose call would slow a miss.
+                leases.__exit__()
+                raise
             finally:
-                flights.remove(flight_name, own)
-                own.end(outcome._replace(failure=self._failure) if self._failure else outcome)
+                try:
+                    flights.remove(flight_name, own)
+                    own.end(outcome._replace(failure=self._failure) if self._failure else outcome)
+                except BaseException:
+                    flights.remove(flight_name, own)
+                    own.end(own.outcome or _NO_OUTCOME)
+                    raise
             if not (left_ms := self._left_ms(name)):
                 return (await self._load_alone([name]))[name].value
             self._count_wait()
@@ -338,8 +355,11 @@ class _Call:
     async def anew(self, name: bytes) -> Any:
         if await self._is_nested(name):
             return (await self._load_alone([name]))[name].value
-        with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-            return (await self._wait(leases, name, NO_ENTRY, await leases.ask_one(name, 0), takes_others=False)).value
+
+        async def load(leases: Leases) -> Outcome:
+            return await self._wait(leases, name, NO_ENTRY, await leases.ask_one(name, 0), takes_others=False)
+
+        return (await self._leased(load)).value
 
     async def _wait(self, leases: Leases, name: bytes, entry: Entry, answer: list[Any], *, takes_others: bool = True) -> Outcome:
         """Go on from the server's first answer, and ask again until there is a value."""
@@ -358,7 +378,7 @@ class _Call:
                     self._count_wait()
                 has_waited = True
             elif word == FAILED and not takes_others:
-                await self._driver.join(Future(), REFRESH_REST_MS / 1000)
+                await self._driver.join(Latch(), REFRESH_REST_MS / 1000)
             elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
                 if not text.startswith(_IS_NONE):
                     failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
@@ -420,7 +440,7 @@ class _Call:
                 self._has_stopped_waiting = True
                 return True
             # The load may begin to await this task at any time.
-            await self._driver.join(Future(), CACHE_POLL_S)
+            await self._driver.join(Latch(), CACHE_POLL_S)
         return False
 
     # --- loading ------------------------------------------------------------------------------------
