@@ -33,7 +33,7 @@ from ..protocol.connections.plain_sockets import is_monkey_patched
 from ..protocol.threads import Latch
 from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
-from .background import Command, start_thread
+from .background import Command, Running, start_thread
 from .background import run as run
 from .loading import exits
 from .near import note_sent
@@ -380,11 +380,8 @@ class Driver(ABC):
             self.start_repair()
 
     def start_repair(self) -> None:
-        repairing = self.state.dropped.repairing
-        if repairing.acquire(blocking=False):
-            work = partial(ThreadDriver(self.state).repair, repairing, self.state.closings)
-            if not start_thread(work, "repair"):
-                repairing.release()
+        if not (repairing := self.state.dropped.repairing):
+            start_thread(partial(ThreadDriver(self.state).repair, repairing, self.state.closings), "repair", repairing)
 
     async def _share_repair(self) -> None:
         """The thread may get no time, so once a second a caller does a short part of its work."""
@@ -436,7 +433,7 @@ class ThreadDriver(Driver):
 
         self.state.pool.submit(work)
 
-    def repair(self, repairing: threading.Lock, closings: int) -> None:
+    def repair(self, repairing: Running, closings: int) -> None:
         """Delete the old values of dropped writes, for other processes too, until the cache is closed."""
         state = self.state
         try:
@@ -446,7 +443,7 @@ class ThreadDriver(Driver):
                     return
                 run(self._repair_reachable(math.inf))
         finally:
-            repairing.release()
+            repairing.clear()
         if state.dropped.is_pending:
             self.start_repair()
 

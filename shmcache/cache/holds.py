@@ -3,6 +3,7 @@
 import math
 import os
 import threading
+import weakref
 from abc import ABC, abstractmethod
 from typing import Final, NamedTuple, Self
 
@@ -32,6 +33,7 @@ from .background import Command, Renewal
 from .drivers import Driver, run
 from .encoding import reserved
 from .encoding.values import envelope_of
+from .interrupts import Block, watched_exit
 from .loading.leases import LOAD, new_holder
 from .near import catch_up
 from .outages.outage import is_outage
@@ -65,6 +67,8 @@ class _Guard(ABC):
         self.name = name
         self._timeout_ms = math.inf if timeout is None else milliseconds(timeout, "timeout")
         self._holds: list[_Hold] = []
+        self._blocks: dict[int, Block] = {}
+        """See `watched_exit`."""
 
     @abstractmethod
     async def _try(self, driver: Driver, holder: bytes, wait_ms: int) -> tuple[int, Renewal] | None:
@@ -77,14 +81,15 @@ class _Guard(ABC):
     @abstractmethod
     async def _give_back(self, driver: Driver, hold: _Hold) -> None: ...
 
-    def _own(self) -> _Hold:
+    def _own(self, block: Block | None = None) -> _Hold:
         holds = self._holds[::-1]
         if len(holds) == 1:
             return holds[0]
         if not holds:
             raise LockError(f"lock or semaphore {redacted(self.name)} is not held", self.name)
         owner = _owner()
-        return next((hold for hold in holds if hold.owner == owner), holds[0])
+        own = [hold for hold in holds if block and hold.renewal.block == block] or [hold for hold in holds if hold.owner == owner]
+        return (own or holds)[0]
 
     def _wait_ms(self, blocking: bool, timeout: Seconds | None) -> float:
         """The arguments of `acquire` as a time. -1 is no limit, as in `threading`."""
@@ -95,11 +100,11 @@ class _Guard(ABC):
         return self._timeout_ms if timeout is None else math.inf if timeout == -1 else milliseconds(timeout, "timeout")
 
     async def _enter(self, driver: Driver) -> Self:
-        if not await self._acquire(driver, self._timeout_ms):
+        if not await self._acquire(driver, self._timeout_ms, self._blocks.pop(threading.get_ident(), None)):
             raise LockTimeout(f"lock or semaphore {redacted(self.name)} could not be acquired within {self._timeout_ms / 1000:g} s", self.name)
         return self
 
-    async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
+    async def _acquire(self, driver: Driver, timeout_ms: float, block: Block | None = None) -> bool:
         # The first try does not wait, so that a server that is down is told after the cache's timeout.
         holder, began, wait_ms = self._new_holder(), real_seconds(), 0
         hold, asked_at = None, began
@@ -112,6 +117,8 @@ class _Guard(ABC):
                     await driver.join(Latch(), min(_QUEUE_FULL_PAUSE_S, left_ms / 1000))
                 wait_ms, asked_at = driver.begin_wait(int(min(left_ms, LOCK_WAIT_MS))), real_seconds()
             hold = _Hold(holder, *taken, _owner(), os.getpid())
+            if block is not None and (statement := block()) is not None:
+                hold.renewal.block = weakref.ref(statement, self._end_block)
             self._holds.append(hold)
             self._state.renewals.add(hold.renewal)
             # The new holder reads what the former one has written.
@@ -121,6 +128,12 @@ class _Guard(ABC):
             self._abandon(holder, hold)
             raise
         return True
+
+    def _end_block(self, block: Block) -> None:
+        """A `with` statement has ended while its renewal exists: a signal has made Python skip `__exit__`, or has ended it early."""
+        for hold in self._holds.copy():
+            if hold.renewal.block is block and hold.pid == os.getpid():
+                self._abandon(hold.holder, hold)
 
     def _abandon(self, holder: bytes, hold: _Hold | None) -> None:
         """After an interruption: the renewal thread frees whatever the holder has."""
@@ -137,8 +150,8 @@ class _Guard(ABC):
             return False
         return True
 
-    async def _release(self, driver: Driver, error: object) -> None:
-        hold = self._own()
+    async def _release(self, driver: Driver, error: object, block: Block | None = None) -> None:
+        hold = self._own(block)
         try:
             while not self._forget(hold):
                 hold = self._own()
@@ -160,14 +173,16 @@ class _Guard(ABC):
     def __enter__(self) -> Self:
         return run(self._enter(self._threads))
 
-    def __exit__(self, error: object, *_: object) -> None:
-        run(self._release(self._threads, error))
+    @watched_exit
+    def __exit__(self, error: object, *_: object, block: Block | None = None) -> None:
+        run(self._release(self._threads, error, block))
 
     async def __aenter__(self) -> Self:
         return await self._enter(self._loops)
 
-    async def __aexit__(self, error: object, *_: object) -> None:
-        await self._release(self._loops, error)
+    @watched_exit
+    async def __aexit__(self, error: object, *_: object, block: Block | None = None) -> None:
+        await self._release(self._loops, error, block)
 
 
 class _BlockingGuard(_Guard):

@@ -33,6 +33,7 @@ from ..limits import (
     NEAR_WAIT_MS_MAX,
 )
 from ..protocol import forks
+from ..protocol.threads import exclusive
 from ..protocol.wire.slot_owners import SlotOwners
 from .background import Command, start_thread
 from .encoding import packing
@@ -96,65 +97,64 @@ class NearCache:
         self._lock = threading.RLock()
         self.close()
 
+    @exclusive
     def close(self) -> None:
         """Drop all copies. A thread ends when it finds its `Copies` replaced."""
-        with self._lock:
-            self._copies = self._new_copies()
-            _running.discard(self)
+        self._copies = self._new_copies()
+        _running.discard(self)
 
     def stats(self) -> dict[str, int]:
         copies = self._copies
         return {"near_hits": self.table.hits, "near_entries": len(copies.by_name), "near_bytes": copies.size}
 
+    @exclusive
     def note_read(self, name: bytes, found: tuple[bytes, int] | None, value: Any, codec: Codec, owners: SlotOwners | None) -> None:
         """The server has sent these data and stamp, which decode to `value`. None: the key has no fresh value."""
-        with self._lock:
-            copies, moment = self._copies, now()
-            if (held := copies.by_name.get(name)) is not None:
-                if found and held.stamp == found[1] and moment < held.until:
-                    return
-                copies.drop(name)
-            if not found or len(found[0]) > NEAR_VALUE_BYTES_MAX or len(name) > NEAR_KEY_BYTES_MAX:
+        copies, moment = self._copies, now()
+        if (held := copies.by_name.get(name)) is not None:
+            if found and held.stamp == found[1] and moment < held.until:
                 return
-            set_name = set_of(owners, name)
-            if moment < self._retry_at.get(set_name, 0) or not (held or copies.is_second_read(name)):
+            copies.drop(name)
+        if not found or len(found[0]) > NEAR_VALUE_BYTES_MAX or len(name) > NEAR_KEY_BYTES_MAX:
+            return
+        set_name = set_of(owners, name)
+        if moment < self._retry_at.get(set_name, 0) or not (held or copies.is_second_read(name)):
+            return
+        data, stamp = found
+        envelope, at = envelope_of(data)
+        tags = tuple(tag for tag, _ in envelope.tags)
+        if any(set_of(owners, tag) != set_name for tag in tags):
+            # A hub sees only the writes of its own set.
+            return
+        if set_name not in copies.followed:
+            _running.add(self)
+            if not start_thread(partial(self._work, copies, set_name), "near cache", copies.followed, set_name):
                 return
-            data, stamp = found
-            envelope, at = envelope_of(data)
-            tags = tuple(tag for tag, _ in envelope.tags)
-            if any(set_of(owners, tag) != set_name for tag in tags):
-                # A hub sees only the writes of its own set.
-                return
-            if set_name not in copies.followed:
-                if not start_thread(partial(self._work, copies, set_name), "near cache"):
-                    return
-                copies.followed.add(set_name)
-                _running.add(self)
-            if is_factory := type(value) not in _IMMUTABLE:
-                is_packed = envelope.kind == VALUE_MSGPACK
-                value = partial(packing.unpack, data, at) if is_packed else partial(codec.decode, name, data)
-            fresh_s = envelope.fresh_until_ms / 1000 - time.time() if envelope.fresh_until_ms else math.inf
-            size = len(name) + len(data)
-            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint, set_name))
+        if is_factory := type(value) not in _IMMUTABLE:
+            is_packed = envelope.kind == VALUE_MSGPACK
+            value = partial(packing.unpack, data, at) if is_packed else partial(codec.decode, name, data)
+        fresh_s = envelope.fresh_until_ms / 1000 - time.time() if envelope.fresh_until_ms else math.inf
+        size = len(name) + len(data)
+        copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint, set_name))
 
+    @exclusive
     def note_writes(self, commands: Sequence[Command]) -> None:
         """An older value that is noted after this does no harm: the hub refuses its stamp."""
-        with self._lock:
-            for word, *arguments in commands:
-                if not arguments:
-                    self.distrust()
-                    continue
-                self._copies.drop(arguments[0])
-                if word == "DEL":
-                    self._copies.drop_tagged(arguments[0])
+        for word, *arguments in commands:
+            if not arguments:
+                self.distrust()
+                continue
+            self._copies.drop(arguments[0])
+            if word == "DEL":
+                self._copies.drop_tagged(arguments[0])
 
+    @exclusive
     def distrust(self) -> None:
         """Serve no copy until the hub has answered a question that is sent after now."""
-        with self._lock:
-            self._distrusted_at = now()
-            self._copies.distrust()
+        self._distrusted_at = now()
+        self._copies.distrust()
 
-    # --- the thread ---------------------------------------------------------------------------------
+    # --- the thread, in which no signal handler runs ------------------------------------------------
     def _work(self, copies: Copies, set_name: SetName) -> None:
         try:
             with self._connect() as client:
@@ -167,7 +167,7 @@ class NearCache:
                 self._warn("the hub does not serve the near cache; reads go to the server", error, math.inf)
         finally:
             with self._lock:
-                if self._copies is copies and copies.followed == {set_name}:
+                if self._copies is copies and copies.followed.keys() == {set_name}:
                     self.close()
                 elif self._copies is copies:
                     copies.end_session(set_name)

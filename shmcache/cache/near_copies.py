@@ -7,6 +7,7 @@ from typing import Any
 
 from .._engine import BOOT_CLOCK, NearTable
 from ..limits import NEAR_BYTES_MAX, NEAR_CALL_KEYS_MAX, NEAR_SECOND_READ_S
+from .background import Running
 from .replica_sets.sets import SetName
 
 
@@ -29,7 +30,10 @@ class Copy:
 
 
 class Copies:
-    """A copy enters the table when the hub has confirmed it. The caller holds a lock."""
+    """A copy enters the table when the hub has confirmed it. The caller holds a lock.
+
+    A signal can end `add` and `drop` after any call. Their order ensures that the hub still watches every copy that can enter the table.
+    """
 
     def __init__(self, table: NearTable, prefix: bytes, entries_max: int) -> None:
         self._table, self._key_at, self._entries_max = table, len(prefix), entries_max
@@ -39,7 +43,7 @@ class Copies:
         self._read_at: OrderedDict[int, float] = OrderedDict()
         self._unsent: defaultdict[SetName, set[bytes]] = defaultdict(set)
         self._dropped: defaultdict[SetName, set[bytes]] = defaultdict(set)
-        self.followed: set[SetName] = set()
+        self.followed: Running = {}
         """The replica sets that have a thread."""
         self._trusted_until: dict[SetName, float] = {}
         """Of the sets that have a session. The table is trusted until the earliest of these times."""
@@ -75,11 +79,12 @@ class Copies:
         if (copy := self.by_name.get(name)) is None:
             return
         self._table.remove(name[self._key_at :])
-        if tells_hub and name not in self._unsent[copy.set_name]:
-            self._dropped[copy.set_name].add(name)
+        is_watched = name not in self._unsent[copy.set_name]
         self._unsent[copy.set_name].discard(name)
         del self.by_name[name]
         self.size -= copy.size
+        if tells_hub and is_watched:
+            self._dropped[copy.set_name].add(name)
         for tag in copy.tags:
             if names := self._by_tag.get(tag):
                 names.discard(name)
@@ -87,8 +92,9 @@ class Copies:
                     del self._by_tag[tag]
 
     def drop_tagged(self, tag: bytes) -> None:
-        for name in self._by_tag.pop(tag, ()):
+        for name in list(self._by_tag.get(tag, ())):
             self.drop(name)
+        self._by_tag.pop(tag, None)
 
     def trust(self, set_name: SetName, until: float) -> None:
         self._trusted_until[set_name] = until
@@ -104,7 +110,7 @@ class Copies:
             self.drop(name)
         self._dropped[set_name].clear()
         self._trusted_until.pop(set_name, None)
-        self.followed.discard(set_name)
+        self.followed.pop(set_name, None)
         self._table.trust(min(self._trusted_until.values(), default=0))
 
     def take_news(self, set_name: SetName) -> tuple[list[Copy], list[bytes]]:

@@ -117,12 +117,14 @@ def test_a_sleeping_thread_is_woken_only_for_an_earlier_renewal(monkeypatch):
     monkeypatch.setattr(background, "RENEWAL_IDLE_S", 600)
     sent, wakes = threading.Event(), []
     renewals = background.Renewals(lambda commands: sent.set() or commands)
-    wake = renewals._changed.notify_all
-    monkeypatch.setattr(renewals._changed, "notify_all", lambda: wakes.append(wake()))
+    renewer, wake = renewals._renewer, background.Latch.set
+    monkeypatch.setattr(
+        background.Latch, "set", lambda own: (own is renewer.alarm and wakes.append(own), wake(own))
+    )
     for every_s in [1000] * 5 + [300] * 5:
         renewals.add(renewal := background.Renewal([("PING",)], every_s))
         renewals.remove(renewal)
-        wait_until(lambda: renewals._changed._waiters)
+        wait_until(lambda: (alarm := renewer.alarm)._wakers and not alarm.is_set)
     assert len(wakes) == 1
     renewals.add(renewal := background.Renewal([("PING",)], 0.01))
     assert sent.wait(20)

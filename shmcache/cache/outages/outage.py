@@ -31,8 +31,9 @@ from ...limits import (
 from ...protocol import forks
 from ...protocol.commands import SlotMap, slot_of_key
 from ...protocol.shm.presence import is_running
+from ...protocol.threads import exclusive
 from ...protocol.wire.slot_owners import SlotOwners
-from ..background import run, start_thread
+from ..background import Running, run, start_thread
 from ..replica_sets.acks import without_ack
 from ..replica_sets.sets import SetClient, SetName, owners_of, set_of
 
@@ -134,7 +135,7 @@ class Outage:
         self.owners: SlotOwners | None = None
         self._lock = threading.RLock()
         self._listed: tuple[float, Set[object]] = 0, frozenset()
-        self._watched: set[SetName] = set()
+        self._watched: Running = {}
         self._asked_at: dict[SetName, float] = {}
         self._revisit_at: dict[SetName, float] = {}
 
@@ -211,29 +212,27 @@ class Outage:
             if down := await _find_down(target, own, str(error), is_only_set=len(by_set) == 1):
                 self.begin(target, down._replace(workers=self._workers()))
 
+    @exclusive
     def begin(self, target: SetClient, down: Down) -> None:
         name = target.name
-        with self._lock:
-            if (known := (self.down or {}).get(name)) is not None and down.slots is not None:
-                down = down._replace(shards=down.shards | known.among(down.slots))
-            self.owners, self._asked_at[name] = target.owners or self.owners, time.monotonic()
-            self._revisit_at[name] = time.monotonic() + OUTAGE_REVISIT_S
-            self._put(name, down)
-            self._start_watch(name)
+        if (known := (self.down or {}).get(name)) is not None and down.slots is not None:
+            down = down._replace(shards=down.shards | known.among(down.slots))
+        self.owners, self._asked_at[name] = target.owners or self.owners, time.monotonic()
+        self._revisit_at[name] = time.monotonic() + OUTAGE_REVISIT_S
+        self._put(name, down)
+        self._start_watch(name)
 
     def _start_watch(self, name: SetName) -> None:
-        with self._lock:
-            if name in self._watched or start_thread(partial(self._watch, name), "outage"):
-                self._watched.add(name)
+        start_thread(partial(self._watch, name), "outage", self._watched, name)
 
+    @exclusive
     def end(self) -> None:
-        with self._lock:
-            self.down = None
+        self.down = None
 
+    @exclusive
     def _put(self, name: SetName, down: Down | None) -> None:
-        with self._lock:
-            downs = {**(self.down or {}), name: down}
-            self.down = {one: found for one, found in downs.items() if found is not None} or None
+        downs = {**(self.down or {}), name: down}
+        self.down = {one: found for one, found in downs.items() if found is not None} or None
 
     def _watch(self, name: SetName) -> None:
         timeout = OUTAGE_PROBE_TIMEOUT_S / 2
@@ -244,7 +243,7 @@ class Outage:
                     # That a local server is still down can be seen without a request.
                     if self._local is None or is_running(self._local.instance):
                         self._put(name, None)
-                    self._watched.discard(name)
+                    self._watched.pop(name, None)
                     return
             run(self._probe(self._client, name, down, timeout := min(2 * timeout, self._client.timeout)))
             time.sleep(OUTAGE_PROBE_S)
@@ -270,11 +269,13 @@ class Outage:
         if (slots := slots_of(target.client)) is None:
             return
         asked = sorted(down.among(slots))
-        answered = answering(asked, await _result(probe(target, slots, asked, timeout)))
-        with self._lock:
-            if (known := (self.down or {}).get(name)) is not None:
-                shards = known.among(slots) - answered
-                self._put(name, known._replace(slots=slots, shards=shards) if shards else None)
+        self._note_answers(name, slots, answering(asked, await _result(probe(target, slots, asked, timeout))))
+
+    @exclusive
+    def _note_answers(self, name: SetName, slots: SlotMap, answered: Set[int]) -> None:
+        if (known := (self.down or {}).get(name)) is not None:
+            shards = known.among(slots) - answered
+            self._put(name, known._replace(slots=slots, shards=shards) if shards else None)
 
 
 _outages: set[weakref.ref[Outage]] = set()

@@ -7,13 +7,14 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ...protocol.clock import real_seconds
+from ...protocol.threads import exclusive, locked
 from ...protocol.wire.slot_owners import SlotOwners
 from ..background import Command, Renewal, Renewals
 from .sets import SetName, key_of, set_of
 
 
 def _end_idle_threads(by_set: dict[SetName, Renewals], pid: int, *, waits: bool) -> None:
-    # In the child of a fork, a thread that no longer exists may hold their locks.
+    # The child of a fork does not have these threads.
     if pid == os.getpid():
         for renewals in list(by_set.values()):
             renewals.end_idle_thread(waits=waits)
@@ -35,34 +36,36 @@ class SetRenewals:
         _end_idle_threads(self._by_set, os.getpid(), waits=True)
 
     def add(self, renewal: Renewal) -> None:
-        with self._lock:
-            parts = self._parts[renewal] = self._split(renewal)
-            for name, part in parts.items():
-                self._of(name).add(part)
+        locked(self._lock, self._add, renewal)
+
+    def _add(self, renewal: Renewal) -> None:
+        parts = self._parts[renewal] = self._split(renewal)
+        for name, part in parts.items():
+            self._of(name).add(part)
 
     def withdraw(self, commands: Sequence[Command]) -> None:
         for name, own in self._shares(commands).items():
             self._of(name).withdraw(own)
 
     def remove(self, renewal: Renewal) -> None:
-        with self._lock:
-            parts = self._parts.pop(renewal, {})
+        parts = locked(self._lock, self._parts.pop, renewal, None) or {}
         # In all threads, so that a second call completes an interrupted one.
         for name, renewals in list(self._by_set.items()):
             renewals.remove(parts.get(name, renewal))
 
+    @exclusive
     def follow(self, owners: SlotOwners) -> None:
         """Hand the renewals of keys that have moved to the threads of their new sets."""
-        with self._lock:
-            self._owners = owners
-            for renewal, former in list(self._parts.items()):
-                if real_seconds() >= renewal.until or (parts := self._split(renewal)) == former:
-                    continue
-                self._parts[renewal] = parts
-                for name, part in former.items():
-                    self._of(name).remove(part)
-                for name, part in parts.items():
-                    self._of(name).add(part, is_due=True)
+        self._owners = owners
+        for renewal, former in list(self._parts.items()):
+            if real_seconds() >= renewal.until or (parts := self._split(renewal)) == former:
+                continue
+            # The new thread comes first, so that an interruption leaves no renewal without one.
+            for name, part in parts.items():
+                self._of(name).add(part, is_due=True)
+            self._parts[renewal] = parts
+            for name, part in former.items():
+                self._of(name).remove(part)
 
     def _of(self, name: SetName) -> Renewals:
         return self._by_set.get(name) or self._by_set.setdefault(name, Renewals(self._send))
