@@ -124,6 +124,8 @@ class HubLink:
         """When the unanswered probes are sent again: a full queue at the hub drops answers too."""
         self.check_at = real_seconds() + CHANNEL_CHECK_S
         self._silent_checks = self._failed_lookups = 0
+        self._is_checked = False
+        """Whether the latest check has asked about all topics, and no other one is demanded."""
         self._drains = 0
         """How often something has come."""
         self._silent_at_drains = -1
@@ -358,6 +360,19 @@ class HubLink:
         )
         self._connect()
 
+    @property
+    def confirmed_hub(self) -> tuple[str, int] | None:
+        """The hub's endpoint and generation, if it has answered a check of all topics and refuses none."""
+        state = self.state
+        if not self._is_checked or self.socket is None or self._silent_checks:
+            return None
+        return None if state.probes or state.unprobed or state.refused else (self._endpoint, state.generation)
+
+    def demand_check(self, *, is_doubtful: bool) -> None:
+        """`is_doubtful`: the hub has not answered another subscriber, which counts as a check of this one."""
+        self.check_at, self._is_checked = 0.0, False
+        self._silent_checks = max(self._silent_checks, int(is_doubtful))
+
     def check_steps(self, left_s: float) -> PubSubSteps:
         """Ask how far some topics are, and look the hub up again if it has not answered since the last check.
 
@@ -372,8 +387,10 @@ class HubLink:
                 logging.getLogger("shmcache").warning(
                     "shmcache: %s does not answer a subscriber, which keeps trying", self.hub.where
                 )
+        self._is_checked = False
         if not state.probes and not state.unprobed:
             state.plan_probes(CHANNEL_PROBES_MAX)
+            self._is_checked = len(state.unprobed) == len(state.entries)
         yield from self.send_steps()
         if silent or self.socket is None or (is_quiet and self.hub.set_epoch is not None):
             self._failed_lookups += 1

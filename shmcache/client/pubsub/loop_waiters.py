@@ -15,6 +15,10 @@ class LoopWaiters(Waiters):
         self._watched: dict[int, object] = {}
         """Sockets by descriptor. The reference keeps a socket open while the loop watches it."""
 
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._waiting)
+
     async def wait(self, sockets: Mapping[int, object], seconds: float) -> None:
         """It always suspends."""
         if seconds <= 0:

@@ -34,6 +34,7 @@ __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
 POLL_S_MIN = 0.05
 """The shortest wait of `run_in_thread` and `run`. A message ends it at once."""
+_REST_S_MAX = 3600
 _VERBS = {
     CHANNEL: ("subscribe", "unsubscribe"),
     PATTERN: ("psubscribe", "punsubscribe"),
@@ -292,7 +293,7 @@ class PubSubCore(Generic[Data]):
             # Another caller may be about to subscribe, and a loop around this call must not spin.
             yield Readable((), real_seconds() + CHANNEL_CHECK_S)
         while not events:
-            if (now := real_seconds()) >= self._move_at:
+            if (now := real_seconds()) >= self._move_at and not self._rests():
                 yield from self._move_steps()
             came, check_at = False, math.inf
             for link in tuple(links):
@@ -300,7 +301,7 @@ class PubSubCore(Generic[Data]):
                 if link.drain():
                     came = True
                     self._waiters.wake()
-                if state.entries and now >= link.check_at:
+                if state.entries and now >= link.check_at and not self._rests():
                     yield from link.check_steps(until - now)
                 if state.unprobed:
                     yield from link.send_steps()
@@ -315,8 +316,13 @@ class PubSubCore(Generic[Data]):
                 break
             if (now >= until and not came) or (until == check_at == math.inf and not self.subscribed):
                 return None
-            yield Readable(links, min(check_at, until, self._move_at, now + CHANNEL_CHECK_S))
+            wake_at = now + _REST_S_MAX if self._rests() else min(check_at, self._move_at, now + CHANNEL_CHECK_S)
+            yield Readable(links, min(until, wake_at))
         return events.take()
+
+    def _rests(self) -> bool:
+        """Whether other subscribers check the hubs for this one, and will wake it."""
+        return False
 
     # --- slot moves ------------------------------------------------------------------------------
     def _plan_move(self, delay_s: float) -> None:

@@ -2,12 +2,14 @@
 
 import asyncio
 import inspect
+import math
 from collections.abc import AsyncIterator, Callable
 from types import TracebackType
 from typing import Any, Self
 
 from ...errors import ShmcacheError
 from ...limits import CLIENT_READS_PER_TURN_MAX
+from ...protocol.clock import real_seconds
 from ...protocol.threads import locked
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
 from ..requests.arguments import Key, Value
@@ -15,6 +17,7 @@ from ..requests.replies import Data
 from .hub_link import PubSubSteps, Readable
 from .loop_waiters import LoopWaiters
 from .pubsub import POLL_S_MIN, PubSubCore
+from .rota import Rota, rota_for
 from .subscriber import Handler, Missed, PubSubMessage
 
 
@@ -31,6 +34,42 @@ class PubSub(PubSubCore[Data]):
 
     _new_waiters = LoopWaiters
     _reads = 0
+    _rota: Rota | None = None
+
+    def _rests(self) -> bool:
+        links = [link for link in self._links.values() if link.state.entries]
+        hubs, sets = frozenset(link.confirmed_hub for link in links), self._session.sets
+        if not hubs or None in hubs or self._version != (0 if sets is None else sets.layout.owners.version):
+            return False
+        view = id(asyncio.get_running_loop()), id(self._session), hubs, self._version
+        if (rota := self._rota) is None or rota.view != view:
+            if rota is not None and rota.loop is asyncio.get_running_loop():
+                # What this subscriber has learned may concern the others too.
+                rota.leave(self)
+                rota.wake_all()
+            # Otherwise a subscriber that gets a new event loop for each call would never be checked.
+            if any(link.check_at <= real_seconds() for link in links):
+                return False
+            self._rota = rota = rota_for(view, self._session)
+        if any(link.state.has_messages for link in links):
+            rota.leave(self)
+            return False
+        rota.rest(self)
+        return True
+
+    def _check_now(self, rota: Rota, *, is_doubtful: bool = False) -> bool:
+        """See `Member`."""
+        if rota is not self._rota:
+            return False
+        for link in self._links.values():
+            link.demand_check(is_doubtful=is_doubtful)
+        if self._move_at < math.inf:
+            self._move_at = 0.0
+        waiters = self._own_waiters()
+        assert type(waiters) is LoopWaiters
+        is_waiting = waiters.is_waiting
+        waiters.wake()
+        return is_waiting
 
     async def _drive(self, steps: PubSubSteps) -> Any:
         waiters = self._own_waiters()
@@ -145,6 +184,9 @@ class PubSub(PubSubCore[Data]):
     async def close(self) -> None:
         """Unsubscribe from everything and close the socket. The subscriber can be used again."""
         self._locked(self._reset)
+        if self._rota is not None:
+            self._rota.leave(self)
+            self._rota = None
 
     aclose = reset = close
 
