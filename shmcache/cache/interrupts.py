@@ -1,4 +1,4 @@
-"""Recovery from errors that does not swallow the exception of a signal handler, and clean-up that it cannot skip."""
+"""Recovery and clean-up that neither swallow a signal handler's exception nor are skipped by it."""
 
 import contextlib
 import threading
@@ -45,8 +45,8 @@ async def _awaited(bound: Callable[..., Any], *arguments: object) -> Any:
 def watched_exit[Method: Callable[..., Any]](method: Method) -> Method:
     """For `__exit__` and `__aexit__`, which a signal can end before their first line.
 
-    A `with` statement fetches this method just before it calls `__enter__`, and drops it when the statement ends in
-    any way. The manager finds a weak reference to it in its dict `_blocks`, under the thread's id. The method
-    gets that reference as `block`.
+    A `with` statement fetches this method just before it calls `__enter__`, and drops it when the statement
+    ends in any way. The manager finds a weak reference to it in its dict `_blocks`, under the thread's id.
+    The method gets that reference as `block`.
     """
     return cast(Method, _WatchedExit(method))

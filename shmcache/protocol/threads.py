@@ -1,8 +1,8 @@
-"""Locks, waits and thread starts that survive the exception of a signal handler (docs/internals/client.md#signals).
+"""Locks, waits and thread starts that survive a signal handler's exception (docs/internals/client.md).
 
-Python 3.14 can raise that exception between `__enter__` and the block (python/cpython#148874), or skip a block's
-clean-up at the end of a loop. `with lock` then leaves the lock held. `Condition`, `Event`, `Future` and
-`Thread.start` all use that statement, so code that may run in the main thread uses this module instead.
+Python 3.14 can raise that exception between `__enter__` and the block (python/cpython#148874), or skip a
+block's clean-up at the end of a loop. `with lock` then leaves the lock held. `Condition`, `Event`, `Future`
+and `Thread.start` all use that statement, so code that may run in the main thread uses this module instead.
 """
 
 import _thread

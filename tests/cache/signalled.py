@@ -1,4 +1,4 @@
-"""A program that interrupts its calls with a raising signal handler, and checks what other threads and clients then see.
+"""A program that interrupts its calls with a raising signal handler, and checks what other threads then see.
 
 Arguments: the address, the number of exceptions and the seed. It prints how many exceptions each call got.
 A hang ends it with the stacks of all threads.

@@ -1,4 +1,4 @@
-"""The idle asyncio subscribers of a client share one check of the hub, and still notice what concerns them all."""
+"""The idle asyncio subscribers of a client share one check of the hub, and still notice its failure."""
 
 import asyncio
 import contextlib

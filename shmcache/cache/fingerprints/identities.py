@@ -117,7 +117,7 @@ def _before_collection(phase: str, details: dict[str, int]) -> None:
             if _lock.acquire(blocking=False):
                 _sweep()
         finally:
-            # As in `locked`, nothing precedes the release. Python ignores an exception in this callback anyway.
+            # As in `locked`, nothing precedes the release. Python ignores exceptions in this callback.
             try:
                 _lock.release()
             except RuntimeError:
