@@ -55,6 +55,8 @@ def _home() -> str:
 
 def _site() -> Namespace | None:
     """The module that stands for the project. A site without a settings module has its URLs."""
+    if not settings.configured:
+        return None
     name = getattr(settings, "SETTINGS_MODULE", None) or getattr(settings, "ROOT_URLCONF", None)
     return getattr(sys.modules.get(name or ""), "__dict__", None)
 
