@@ -127,9 +127,10 @@ pub fn step(
                 // The index has shrunk: the walk is in the middle of the new interval.
                 found.retain(|(key, _)| !is_behind(cursor, walk.hash(key)));
             }
-            // A reader's bucket may have been split between the two looks: then its interval is another.
+            // A reader's bucket may have been split or merged between the two looks: then its interval is another.
             let after = walk.state();
-            if after.local_level(bucket) == state.local_level(bucket) && after.flush_epoch() == state.flush_epoch() {
+            let is_same = after.bucket_of(cursor) == bucket && after.local_level(bucket) == state.local_level(bucket);
+            if is_same && after.flush_epoch() == state.flush_epoch() {
                 break (found, state.local_level(bucket));
             }
         };
@@ -296,5 +297,49 @@ mod tests {
             }
             assert!(seen.iter().all(|&seen| seen));
         }
+    }
+
+    /// An index with a key for each hash below 64. Its last bucket is merged away just before it is read.
+    struct Shrinking(IndexState);
+
+    impl Walk for Shrinking {
+        fn state(&self) -> IndexState {
+            self.0
+        }
+
+        fn bucket(&mut self, bucket: u64, _: impl FnMut(&[u8]) -> bool) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
+            if bucket > 3 && bucket == self.0.buckets() - 1 {
+                self.0 = self.0.previous();
+            }
+            let keys = (0..64).filter(|&key| self.0.bucket_of(u64::from(key)) == bucket);
+            Ok(keys.map(|key| (vec![key], 0)).collect())
+        }
+
+        fn hash(&self, key: &[u8]) -> u64 {
+            key[0].into()
+        }
+
+        fn random(&mut self) -> u64 {
+            0
+        }
+
+        fn keys(&self) -> u64 {
+            64
+        }
+
+        fn all(&mut self, _: impl Fn(&[u8]) -> bool, _: &mut Names) -> Result<(), Busy> {
+            unreachable!("a scan reads buckets")
+        }
+    }
+
+    #[test]
+    fn no_key_is_skipped_if_its_bucket_is_merged_during_the_read() {
+        let mut index = Shrinking(IndexState::new(0, 3, 4));
+        let Ok((0, mut keys)) = step(&mut index, 0, 1000, None, |_, _| true) else {
+            panic!("the scan has not ended");
+        };
+        keys.sort();
+        assert!(index.0.buckets() < 12);
+        assert_eq!(keys, (0..64).map(|key| vec![key]).collect::<Vec<_>>());
     }
 }
