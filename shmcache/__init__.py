@@ -10,6 +10,7 @@ client.get("greeting")                # b"hello", read from shared memory
 """
 
 import os.path as _path
+import sys as _sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,10 @@ if _path.isdir(_path.join(__path__[0], "engine")):
 
 from . import errors
 from .errors import ShmcacheError
+
+if "unittest" in _sys.modules:
+    # A test run has to begin before it starts child processes, even if it never creates a cache itself.
+    import_module(".protocol.shm.runs", __name__).run_instance()
 
 if TYPE_CHECKING:
     from . import aio

@@ -55,6 +55,21 @@ def test_a_run_has_an_instance_that_ends_with_it(tmp_path, command):
     in_container(BESIDE_THE_SITE.format(root=str(tmp_path), command=command))
 
 
+def test_a_run_begins_before_its_first_cache(tmp_path):
+    tests = (
+        TESTS.partition("cache = ")[0]
+        + """
+class Tests(unittest.TestCase):
+    def test_only_a_child_has_a_cache(self):
+        child = "import shmcache; cache = shmcache.Cache(); cache.set('user:7', 0); "
+        child += "print(cache._state.url[6:], file=open('instances', 'a'), flush=True)"
+        subprocess.run([sys.executable, "-c", child], check=True)
+"""
+    )
+    write(tmp_path, {"test_site.py": tests})
+    in_container(BESIDE_THE_SITE.format(root=str(tmp_path), command="unittest"))
+
+
 POOLS = """
 from concurrent.futures import ProcessPoolExecutor
 import shmcache
