@@ -155,3 +155,24 @@ shell("stop", name, "--purge")
 serve("--name=main")
 assert cache.incr("k") == 2 and instance(cache).startswith("u0-a-")
 """)
+
+
+def test_no_server_takes_a_directory_whose_newer_data_are_in_another_one_s_memory(projects):
+    projects("""
+cache = shmcache.Cache(data_dir="a")
+cache.set("role", "admin")
+automatic = instance(cache)
+kill(cache)
+command = [sys.executable, "-m", "shmcache", "serve", "--name=main", "--data-dir=a"]
+refused = subprocess.run(command, capture_output=True, timeout=60)
+assert refused.returncode and automatic.encode() in refused.stderr
+cache.set("role", "editor")
+cache.close()
+shell("stop", automatic)
+serve("--name=main", "--data-dir=a")
+assert run("print(Cache(data_dir='a').pop('role'))") == "editor"
+stop("main")
+assert run("print(Cache(data_dir='a', timeout=0.3).get('role'))") == "None" and not running()
+serve("--name=main", "--data-dir=a")
+assert cache.get("role") is None and instance(cache) == "main"
+""")

@@ -18,7 +18,7 @@ Namespace = Mapping[str, Any]
 """A module's global variables."""
 
 _PACKAGING: Final = ("pyproject.toml", "setup.py", "setup.cfg")
-_APPLICATIONS: Final = ("manage.py", "requirements.txt")
+_APPLICATIONS: Final = ("manage.py", "requirements.txt", "Pipfile", "uv.lock")
 _REPOSITORIES: Final = (".git", ".hg")
 _STANDARD_LIBRARY: Final = Path(os.__file__).parent
 _application: ContextVar[Namespace | None] = ContextVar("application", default=None)

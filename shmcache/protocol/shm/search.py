@@ -5,11 +5,12 @@ import functools
 import hashlib
 import os
 import re
+from pathlib import Path
 from typing import Final
 
 from ...errors import ShmcacheError
 from .directory import Directory, Trait, listed_instances, traits_of
-from .names import directory_name
+from .names import directory_name, persistence_name
 from .presence import count_clients, is_running
 from .regions import is_locked, owner_of
 from .runs import is_of_run, run_instance
@@ -44,7 +45,7 @@ def holder_of(data_dir: str) -> str | None:
     with contextlib.suppress(OSError, ShmcacheError), open(os.path.join(data_dir, "lock"), "rb") as file:
         # A copy of the directory has the same text, but no lock.
         is_held, found = is_locked(file.fileno()), re.match(rb"instance ([\w-]+) \(pid ", file.read())
-        if found and (is_held or _is_restarting(found[1].decode())):
+        if found and (is_held or _is_restarting(found[1].decode()) or _has_data_of(found[1].decode(), data_dir)):
             return found[1].decode()
     return None
 
@@ -54,6 +55,18 @@ def _is_restarting(instance: str) -> bool:
     if not count_clients(instance, 1) or Trait.BACKGROUND in traits_of(instance):
         return False
     return not is_running(instance) or Directory.open(instance).snapshot().state != "serving"
+
+
+def _has_data_of(instance: str, data_dir: str) -> bool:
+    """A stopped `shmcache serve` keeps its data in shared memory, and they may be newer than the directory's."""
+    if Trait.BACKGROUND in traits_of(instance) or owner_of(persistence_name(instance)) is None:
+        return False
+    # Imported here, so that other clients do not pay for it.
+    from ...persistence.lifecycle.markers import token_of, tokens_of
+    from .persistence import PersistenceRegion
+
+    with contextlib.closing(PersistenceRegion.open(instance)) as region:
+        return token_of(Path(data_dir)) in tokens_of(region)
 
 
 def instance_here(root: str) -> str:

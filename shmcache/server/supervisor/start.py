@@ -20,6 +20,7 @@ from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.directory import DirectoryWriter, Trait, new_snapshot
 from ...protocol.shm.persistence import unsaved_message
 from ...protocol.shm.presence import is_running
+from ...protocol.shm.search import instance_for
 from ...protocol.shown import shown
 from ...protocol.wire.supervisor_requests import requests_path
 from ..common import exit_codes
@@ -306,6 +307,12 @@ def _take_name(config: Config, plan: Plan, held: contextlib.ExitStack, traits: T
 def _take_folder(config: Config, plan: Plan, held: contextlib.ExitStack, privacy: Privacy) -> None:
     """Be the only one that keeps data in the folder. Raises ConfigError."""
     held.callback(os.close, hold_folder(data_folder(config), f"instance {plan.instance}"))
+    automatic = instance_for(str(data_folder(config)))
+    if automatic != plan.instance and any(item.name.endswith(".data") for item in list_objects(automatic)):
+        raise ConfigError(
+            f"the latest writes to {data_folder(config)} may be only in the memory of its killed instance {automatic!r}: "
+            f"write once through a Cache with this data_dir and run `shmcache stop {automatic}`, or discard them with --purge"
+        )
     privacy.take_folder(data_folder(config))
 
 
