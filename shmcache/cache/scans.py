@@ -40,7 +40,7 @@ class Scan:
         return not self._cursor
 
     def exceptions(self, clears: bool) -> list[str | bytes | int]:
-        """The options of PEERDEL that spare locks, the keys that `step` leaves out, and tags unless it `clears`."""
+        """The options of PEERDEL that spare locks, what `step` omits, and tags unless it `clears`."""
         starts = {LOCK: LENGTHS[LOCK], b"*:" + LOCK: LENGTHS[LOCK]} | ({} if clears else LENGTHS)
         starts |= {PACKED_START: 0} if self.spares_packed else {}
         prefix = escaped(self._driver.state.prefix)

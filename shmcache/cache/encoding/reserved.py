@@ -46,7 +46,7 @@ def new_lock_holder() -> bytes:
 
 
 def is_spared(name: bytes, key: bytes, data: bytes, clears: bool) -> bool:
-    """Whether `clear`, or else `delete_matching`, leaves this string. `key` is its `name` without the prefix."""
+    """Whether `clear`, or else `delete_matching`, leaves this string. `key` is `name` without the prefix."""
     return _engine.is_lock(name, data) or (not clears and may_be_reserved(key, data))
 
 
