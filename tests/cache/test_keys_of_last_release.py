@@ -74,6 +74,9 @@ def serve(loop):
         try:
             result = function(*args, **kwargs)
             return ascii(loop.run_until_complete(result) if inspect.iscoroutine(result) else result)
+        except shmcache.errors.DataError:
+            # The previous release's text quotes the key.
+            return "raises DataError"
         except Exception as error:
             return f"raises {type(error).__name__}: {error}"
 
