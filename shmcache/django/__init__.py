@@ -300,7 +300,7 @@ class Cache(RedisExtras):
         # A generator or QuerySet may run a query.
         names = [self._name_in_loop(self.get_many, key, version) for key in keys] if type(keys) in _COLLECTIONS else []
         if not names or None in names:
-            return await sync_to_async(self.get_many)(keys, version)  # type: ignore[no-any-return]
+            return await sync_to_async(self.get_many)(keys, version)
         found = {key: self._cache.peek(name) for key, name in zip(keys, names, strict=True) if name}
         if unsure := [key for key, value in found.items() if value is UNSURE]:
             found |= await sync_to_async(self.get_many)(unsure, version)
