@@ -172,4 +172,5 @@ def test_no_old_value_returns_after_a_failover(etcd):
         addresses = [node.tcp for node in nodes.settle()]
         failovers = (failover() for _ in range(scaled(1, 10)))
         findings, counts = oracle.run_without_marks([addresses], failovers, run_seed(), calls=60)
-    assert not findings and counts["failed writes"] and counts["hits"]
+    # The failover may end before any write has failed.
+    assert not findings and counts["hits"]

@@ -128,13 +128,13 @@ def test_patterns_and_collisions_in_both_sets(caches, way):
     keys, tags = caches.names(), caches.names("tag:")
     here.set_many(dict.fromkeys([*keys, "other"], 1), tags=tags)
     for tag in tags:
-        with pytest.raises(DataError, match="for the tag"):
+        with pytest.raises(DataError, match="for a tag"):
             there.get(f"tag:{tag}")
     assert sorted(there.keys("n*")) == sorted(keys)
     assert (there.delete_matching("[nt]*"), list(here.keys())) == (2, ["other"])
     for name in caches.names("lock:"):
         here.set(f"lock:{name}", [])
-        with pytest.raises(DataError, match="for the lock"):
+        with pytest.raises(DataError, match="for a lock"):
             there.lock(name, timeout=1).acquire()
 
 

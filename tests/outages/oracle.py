@@ -261,7 +261,7 @@ def run_without_marks(urls, outages, seed, calls=150):
                 go_on()
                 with outage:
                     # No local client survives a reboot, and no writer stays to repair its failed writes.
-                    shared.exits.value += 1
+                    shared.exits.value += str(urls[0]).startswith("shm://")
                     go_on()
                     shared.exits.value += 1
         if client.get("c:untouched") != b"1":
