@@ -118,8 +118,8 @@ def test_a_kill_during_a_restore_loses_nothing(slowed, victims):
     await_estimate(slowed.name, "restore")
     slowed.hold.touch()
     supervisor = psutil.Process(instance.process.pid)
+    worker, *_ = wait_until(lambda: [one for one in supervisor.children() if role_of(one.pid) == "worker"])
     children = supervisor.children()
-    worker = next(child for child in children if role_of(child.pid) == "worker")
     for process in [worker] if victims == "worker" else [supervisor, *children]:
         with suppress(psutil.NoSuchProcess):
             process.kill()

@@ -15,11 +15,14 @@ from typing import Final
 
 from ...protocol.shm.persistence import PersistenceRegion, Word
 from ...protocol.shm.replication import BODY_BYTES
+from ...protocol.shm.tokens import TOKEN_FILE, token_text
+from ...protocol.shm.tokens import token_of as token_of
+from ...protocol.shm.tokens import tokens_of as tokens_of
 from ..files import Files, replace_durably
 from ..segments import segment_numbers, segment_path
 from ..snapshots import MANIFEST, Manifest, snapshot_folder, snapshot_numbers
 
-FILE: Final = "memory"
+FILE: Final = TOKEN_FILE
 SLOTS_FILE: Final = "slots"
 """Of a cluster node: the replica set that wrote the data, and the latest slot owners."""
 RESTORING_FILE: Final = "restoring"
@@ -133,11 +136,6 @@ def forget_upstream(files: Files, folder: Path) -> None:
     files.sync_folder(folder)
 
 
-def tokens_of(region: PersistenceRegion) -> tuple[str, ...]:
-    """A start that ended between file and region has left the next token in the file."""
-    return _text(region.word(Word.TOKEN)), _text(region.word(Word.NEXT_TOKEN))
-
-
 def newest_files(folder: Path) -> int:
     """A checksum of the newest manifest and segment header, which have random ids; 0: unreadable."""
     paths = [snapshot_folder(folder, number) / MANIFEST for number in snapshot_numbers(folder)[-1:]]
@@ -167,20 +165,9 @@ def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     region.store(Word.TOKEN, adopt_token(files, folder))
     token = secrets.randbits(61) << 2 | 2
     region.store(Word.NEXT_TOKEN, token)
-    replace_durably(files, folder / FILE, _text(token).encode())
+    replace_durably(files, folder / FILE, token_text(token).encode())
     region.store(Word.TOKEN, token)
     note_upstream(files, folder, upstream)
-
-
-def _text(token: int) -> str:
-    """Earlier releases know no tokens: neither the region nor the folder has one."""
-    return f"{token:016x}" if token else ""
-
-
-def token_of(folder: Path) -> str:
-    with contextlib.suppress(FileNotFoundError):
-        return (folder / FILE).read_text("ascii", "replace").strip()
-    return ""
 
 
 def note_recovery(files: Files, folder: Path, until_ms: int) -> None:

@@ -62,8 +62,8 @@ def _has_data_of(instance: str, data_dir: str) -> bool:
     if Trait.BACKGROUND in traits_of(instance) or owner_of(persistence_name(instance)) is None:
         return False
     # Imported here, so that other clients do not pay for it.
-    from ...persistence.lifecycle.markers import token_of, tokens_of
     from .persistence import PersistenceRegion
+    from .tokens import token_of, tokens_of
 
     with contextlib.closing(PersistenceRegion.open(instance)) as region:
         return token_of(Path(data_dir)) in tokens_of(region)
