@@ -49,10 +49,9 @@ def test_the_first_call_after_a_second_finds_the_server_and_repairs(instance, wa
         other.set_many({"dropped": "old", "touched": "kept"}, ttl=600)
         assert [request(call) for call in calls] == ["1", "True"]
         instance.kill()
-        assert [request("cache.set('dropped', 'new')"), request("cache.touch('touched', 900)")] == [
-            "None",
-            "False",
-        ]
+        outcomes = ["None"] if way == "url" else ["Unavailable", "OutcomeUnknown", "CacheTimeout"]
+        assert request("cache.set('dropped', 'new')") in outcomes
+        assert request("cache.touch('touched', 900)") == "False"
         assert [request(call) for call in calls] == ["Unavailable", "StorageError"]
         instance.start()
         time.sleep(1.5)

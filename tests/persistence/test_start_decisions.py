@@ -152,4 +152,5 @@ def test_only_one_module_builds_the_paths_of_marker_files():
     literal = f'"(?:{"|".join(names.values())})"'
     constant = "|".join([*names.keys() - {"FILE"}, "ORIGIN_FILE", r"markers\.\w*FILE"])
     use = re.compile(rf"(?: / |Path\([\w.]+, )(?:{literal}|{constant})|FILE: Final = {literal}")
-    assert [path for path in SOURCES if use.search(path.read_text())] == [LIFECYCLE / "markers.py"]
+    # Clients read the token too, and may not import this package.
+    assert {path.name for path in SOURCES if use.search(path.read_text())} == {"markers.py", "tokens.py"}
