@@ -107,10 +107,22 @@ pub struct PyLine {
     /// It is dropped after `line`, so it can keep a dealer's socket open.
     #[pyo3(get, set)]
     owner: Option<Py<PyAny>>,
+    /// The process that has opened the line. A forked child drops only a copy.
+    pid: u32,
 }
 
 impl Drop for PyLine {
+    /// An exception can drop a line in any call, also one that is unrelated to the permits which were granted through it.
+    #[allow(unsafe_code)]
     fn drop(&mut self) {
+        // SAFETY: the function only reads a flag of the interpreter, and any thread may call it.
+        let is_exiting = unsafe { pyo3::ffi::Py_IsFinalizing() } != 0;
+        if let Link::Line(line) = &self.line
+            && !is_exiting
+            && self.pid == std::process::id()
+        {
+            line.keep_permits();
+        }
         OPEN_LINES.fetch_sub(1, Relaxed);
     }
 }
@@ -118,7 +130,7 @@ impl Drop for PyLine {
 impl PyLine {
     fn of(line: Link) -> PyLine {
         OPEN_LINES.fetch_add(1, Relaxed);
-        PyLine { line, is_awaited: false, owner: None }
+        PyLine { line, is_awaited: false, owner: None, pid: std::process::id() }
     }
 
     fn found<'py>(&mut self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {

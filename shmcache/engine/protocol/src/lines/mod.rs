@@ -298,6 +298,15 @@ impl Line {
         self.map.store(line::HAS_NO_LEASES, u64::from(!may_hold));
     }
 
+    /// For a client that lives on, before it closes the line. Closing the socket publishes the word.
+    pub fn keep_permits(&self) {
+        self.map.store(line::KEEPS_PERMITS, 1);
+    }
+
+    pub fn keeps_permits(&self) -> bool {
+        self.map.load(line::KEEPS_PERMITS) == 1
+    }
+
     /// Whether all that was sent is in the ring.
     pub fn is_pushed(&self) -> bool {
         self.outbox.is_empty()

@@ -18,6 +18,8 @@ pub const MAGIC: u64 = 0;
 pub const LAYOUT_VERSION: u64 = 8;
 /// The owner's. 1: no lease ends with this line, so its client may close it.
 pub const HAS_NO_LEASES: u64 = 16;
+/// The client's. 1: it has closed the line and lives on, so its permits wait for a renewal through another line.
+pub const KEEPS_PERMITS: u64 = 24;
 /// The owner's. No PARK frame with a larger request id has written anything, even if the owner is killed.
 pub const PARK_WROTE: u64 = 32;
 /// The client's. The owner refuses commands whose reply would be larger. 0 = whatever fits into a message.

@@ -21,6 +21,8 @@ pub const TICKET_LATER: u64 = u64::MAX;
 
 /// A waiter for a lock or permit that asks again within this time after its wait keeps its place.
 const PLACE_KEPT_US: u64 = 2_000_000;
+/// A permit whose holder has closed its line waits so long for a renewal, which is due four times a second.
+const DETACHED_PERMIT_MS: u64 = 2_000;
 
 type Bytes = Arc<[u8]>;
 /// A waiter's group, and its number in the order of arrival.
@@ -265,7 +267,7 @@ impl LeaseTable {
             return if given < most { self.issue(claim, hold_ms, 0) } else { None };
         };
         if self.leases[&token].line & SHARED_LINE != 0 {
-            // The holder's node may have become the primary: from now on the permit ends with the holder's line.
+            // The permit was detached, or the holder's node may have become the primary: from now on it ends with this line.
             self.hold(claim, token, hold_ms);
         } else {
             self.renew(token, hold_ms);
@@ -468,6 +470,20 @@ impl LeaseTable {
     #[inline]
     pub fn next_released_line(&mut self) -> Option<u64> {
         self.released_lines.pop_first()
+    }
+
+    /// Let a line's permits outlast it, until `reclaim` moves them to another line.
+    pub fn detach_permits(&mut self, line: u64) {
+        let tokens: Vec<u64> = self.line_tokens.range((line, 0)..=(line, u64::MAX)).map(|pair| pair.1).collect();
+        let end_us = self.now_us() + DETACHED_PERMIT_MS * 1000;
+        for token in tokens {
+            let Some(lease) = self.leases.get_mut(&token).filter(|lease| lease.want == Want::Permit) else { continue };
+            self.line_tokens.remove(&(line, token));
+            lease.line |= SHARED_LINE;
+            if lease.end_us > end_us {
+                self.renew(token, DETACHED_PERMIT_MS);
+            }
+        }
     }
 
     pub fn end_line(&mut self, line: u64) {

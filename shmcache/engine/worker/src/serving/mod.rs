@@ -137,6 +137,8 @@ pub struct Lines {
     awake: Vec<u64>,
     /// Lines whose leases are yet to be ended.
     ended: Vec<u64>,
+    /// Those among them whose clients live on.
+    survived: Vec<u64>,
     /// Lines that are marked as holding leases because their last reply came by `reply`.
     unchecked: Vec<u64>,
     /// Lines that `owner.parked` does not know yet.
@@ -186,15 +188,22 @@ impl Lines {
     }
 
     pub fn remove(&mut self, number: u64) {
-        self.lines.remove(&number);
-        self.ended.push(number);
+        self.end(number);
         self.awake.retain(|&other| other != number);
+    }
+
+    fn end(&mut self, number: u64) {
+        if self.lines.remove(&number).is_some_and(|line| line.keeps_permits()) {
+            self.survived.push(number);
+        }
+        self.ended.push(number);
     }
 
     /// End the leases and waits of the lines that have ended, and tell the other lines when they have no lease left.
     #[inline]
     pub fn end_leases(&mut self, owner: &mut Owner) {
         while let Some(number) = self.ended.pop() {
+            self.survived.drain(..).for_each(|line| owner.leases.detach_permits(line));
             owner.leases.end_line(number);
             owner.parked.end_line(number);
         }
@@ -294,10 +303,7 @@ impl Lines {
             Ok(Answered::Done) => turn.served += 1,
             Ok(Answered::Passed(header, payload)) => turn.passed.push(Passed::new(line, header, payload)),
             Ok(_) => {}
-            Err(Gone) => {
-                self.lines.remove(&line);
-                self.ended.push(line);
-            }
+            Err(Gone) => self.end(line),
         }
     }
 
