@@ -109,6 +109,33 @@ def a_regular_install(root):
     return run(prefix / "bin/shop", **variables), run(root / "scripts/cron.py", **variables)
 
 
+def a_regular_install_beside_the_checkout(root):
+    write(root, {"pyproject.toml": "", "scripts/cron.py": SHOW})
+    variables = install(prefix := root.parent / "env", "shop", SHOW, origin=root)
+    return run(prefix / "bin/shop", **variables), run(root / "scripts/cron.py", **variables)
+
+
+def a_site_below_the_root(root):
+    write(root, {"requirements.txt": "", "site_/manage.py": SHOW, "scripts/cron.py": SHOW})
+    return run(root / "site_/manage.py"), run(root / "scripts/cron.py")
+
+
+def the_home_directory_as_root(root):
+    write(root, {"requirements.txt": "", "web/app.py": SHOW, "jobs/cron.py": SHOW})
+    return (
+        run(root / "web/app.py", HOME=root),
+        run(root / "jobs/cron.py", HOME=root),
+        run(root / "web/app.py"),
+    )
+
+
+def dependencies_in_a_shared_directory(root):
+    target = root.parent.parent / "target"
+    write(target, {"helper/__init__.py": SHOW, "helper-1.dist-info/RECORD": "helper/__init__.py,,"})
+    write(root, {"web.py": "import helper", "cron.py": SHOW})
+    return run(root / "web.py", PYTHONPATH=target), run(root / "cron.py")
+
+
 def an_install_from_an_index(root):
     variables = install(root, "shop", f"def show(): {SHOW}")
     pool = "import multiprocessing as m, shop; w = m.get_context({!r}).Process(target=shop.show); w.start()"
@@ -147,6 +174,10 @@ def symlinked_releases(root):
         flask_and_a_decorated_function,
         an_editable_install,
         a_regular_install,
+        a_regular_install_beside_the_checkout,
+        a_site_below_the_root,
+        the_home_directory_as_root,
+        dependencies_in_a_shared_directory,
         an_install_from_an_index,
         a_virtual_environment_in_the_project,
         symlinked_releases,
@@ -170,11 +201,28 @@ def test_projects_within_a_repository_stay_apart(tmp_path, marker):
         assert project_of(root / name / "jobs/cron.py") == str(root / name)
 
 
-def test_files_in_a_home_or_public_directory_join_no_projects(tmp_path, monkeypatch):
-    write(tmp_path, {"home/.git/HEAD": "", "home/requirements.txt": "", "public/pyproject.toml": ""})
-    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+@pytest.mark.parametrize("site", ["{}", "services/{}/backend"])
+def test_sites_below_one_pyproject_toml_stay_apart(tmp_path, site):
+    write(tmp_path / "all", {"pyproject.toml": "", **{f"{site.format(name)}/manage.py": "" for name in "ab"}})
+    for root in (tmp_path / "all" / site.format(name) for name in "ab"):
+        assert project_of(root / "jobs/cron.py") == str(root)
+
+
+@pytest.mark.parametrize(
+    "links", [{"live": "2"}, {"current": "2", "previous": "1"}, {"current": "2", "staging": "3"}]
+)
+def test_the_previous_release_stays_in_its_project(tmp_path, links):
+    write(tmp_path, {f"releases/{release}/pyproject.toml": "" for release in "123"})
+    for link, release in links.items():
+        (tmp_path / link).symlink_to(f"releases/{release}")
+    found = {project_of(tmp_path / "releases" / release / "web.py") for release in "12"}
+    assert found == {str(tmp_path / next(iter(links)))}
+
+
+def test_files_in_a_home_or_public_directory_join_no_projects(tmp_path):
+    write(tmp_path, {"home/me/.git/HEAD": "", "home/me/requirements.txt": "", "public/pyproject.toml": ""})
     (tmp_path / "public").chmod(0o1777)
-    for above in (tmp_path / "home", tmp_path / "public"):
+    for above in (tmp_path / "home/me", tmp_path / "public"):
         assert project_of(above / "shop/web.py") == str(above / "shop")
 
 

@@ -5,6 +5,7 @@ The result depends on where the code is, not on how a process was started, so th
 
 import contextlib
 import functools
+import json
 import os
 import stat
 import sys
@@ -12,14 +13,19 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote
 
 Namespace = Mapping[str, Any]
 """A module's global variables."""
 
 _PACKAGING: Final = ("pyproject.toml", "setup.py", "setup.cfg")
-_APPLICATIONS: Final = ("manage.py", "requirements.txt", "Pipfile", "uv.lock")
+_APPLICATIONS: Final = ("Procfile", "requirements.txt", "Pipfile", "uv.lock")
+_SITE: Final = "manage.py"
+_IN_HOME: Final = ("pyproject.toml", _SITE, "Procfile")
+"""A repository of dotfiles or a stray file in a home directory must not join the projects below it."""
 _REPOSITORIES: Final = (".git", ".hg")
+_SITES: Final = ("site-packages", "dist-packages")
 _STANDARD_LIBRARY: Final = Path(os.__file__).parent
 _application: ContextVar[Namespace | None] = ContextVar("application", default=None)
 
@@ -79,7 +85,7 @@ def _installed_as(file: str) -> Path | None:
     """The package, module or program of a Python environment that this file is part of."""
     path = Path(file)
     for part in (path, *path.parents):
-        if part.parent.name in ("site-packages", "dist-packages"):
+        if part.parent.name in _SITES or part.name in _recorded_in(part.parent):
             return part
     is_program = path.parent.name == "bin" and _has(path.parent.parent, f"lib/{_STANDARD_LIBRARY.name}")
     return path if is_program else None
@@ -90,17 +96,31 @@ def _is_dependency(file: str) -> bool:
     return (part := _installed_as(file)) is not None and part.name not in _built_here(part.parent)
 
 
+def _top_names(distribution: Path) -> set[str]:
+    with contextlib.suppress(OSError, ValueError):
+        rows = (distribution / "RECORD").read_text().splitlines()
+        return {row.partition(",")[0].partition("/")[0] for row in rows}
+    return set()
+
+
 @functools.cache
-def _built_here(site: Path) -> set[str]:
-    """The packages that were installed from a local path, as by `pip install .` (PEP 610)."""
-    names: set[str] = set()
+def _recorded_in(directory: Path) -> set[str]:
+    """The packages that `pip install --target` has put there."""
+    return {name for one in directory.glob("*.dist-info") for name in _top_names(one)}
+
+
+@functools.cache
+def _built_here(site: Path) -> dict[str, str]:
+    """The packages that were installed from a local path, as by `pip install .`, and that path (PEP 610)."""
+    sources: dict[str, str] = {}
     for origin in site.glob("*.dist-info/direct_url.json"):
-        with contextlib.suppress(OSError, ValueError):
+        with contextlib.suppress(OSError, ValueError, KeyError):
+            url = json.loads(origin.read_text())["url"]
             # conda's packages record the path on their build machine.
-            if '"file:' in origin.read_text() and "conda" not in origin.with_name("INSTALLER").read_text():
-                rows = origin.with_name("RECORD").read_text().splitlines()
-                names.update(row.partition(",")[0].partition("/")[0] for row in rows)
-    return names
+            if url.startswith("file://") and "conda" not in origin.with_name("INSTALLER").read_text():
+                names = sorted(_top_names(origin.parent))
+                sources |= dict.fromkeys(names, os.path.realpath(unquote(url.removeprefix("file://"))))
+    return sources
 
 
 def _project_of(module: Namespace) -> str:
@@ -121,19 +141,34 @@ def _project_of_file(file: str, package: str) -> str:
     if (part := _installed_as(file)) is None:
         parents = Path(os.path.realpath(file)).parents
         return _project_at(parents[0], package.count(".") + 1 if package else 0)
+    return _project_of_installed(part)
+
+
+def _project_of_installed(part: Path) -> str:
     part = Path(os.path.realpath(part.parent), part.name)
     # A virtual environment in a project's root is part of it. Others may have several applications.
     root = next((above.parent for above in part.parents if _has(above, "pyvenv.cfg")), None)
-    return _project_at(root) if root and _marked_root(root) == root else deployed_path(str(part))
+    if root and _marked_root(root) == root:
+        return deployed_path(str(_root_at(root)))
+    return deployed_path(str(part))
 
 
 @functools.cache
 def _project_at(directory: Path, package_depth: int = 0) -> str:
+    root = _root_at(directory, package_depth)
+    # The scripts of a checkout share with the package that this environment has installed from it.
+    for site in (Path(entry) for entry in sys.path if os.path.basename(entry) in _SITES):
+        for name, source in _built_here(site).items():
+            if source == str(root) and name.isidentifier() and _has(site / name, "__init__.py"):
+                return _project_of_installed(site / name)
+    return deployed_path(str(root))
+
+
+def _root_at(directory: Path, package_depth: int = 0) -> Path:
     if (root := _marked_root(directory)) is None:
         outside = [directory, *directory.parents][package_depth:]
         root = next((one for one in outside if not _has(one, "__init__.py")), directory)
-    is_part = root.name in ("src", "scripts") and not _has(root, *_REPOSITORIES)
-    return deployed_path(str(root.parent if is_part else root))
+    return root.parent if root.name in ("src", "scripts") and not _has(root, *_REPOSITORIES) else root
 
 
 def _has(directory: Path, *names: str) -> bool:
@@ -149,11 +184,25 @@ def _marked_root(start: Path) -> Path | None:
         above.append(directory)
         if _has(directory, *_REPOSITORIES):
             break
-    # A repository of dotfiles or a stray file in the home directory must not join the projects below it.
-    home = Path(os.path.realpath(os.path.expanduser("~")))
-    own = [directory for directory in above if directory != home]
-    searches = (own, _PACKAGING), (own, _APPLICATIONS), (own, _REPOSITORIES), (above, _PACKAGING[:1])
-    return next((one for places, names in searches for one in places if _has(one, *names)), None)
+    roots = (
+        one
+        for names in ((*_PACKAGING, _SITE), _APPLICATIONS, _REPOSITORIES)
+        for one in above
+        if _has(one, *(name for name in names if name in _IN_HOME or not _is_home(one)))
+    )
+    if (root := next(roots, None)) is None or _has(root, *_PACKAGING) or not _has(root, _SITE):
+        return root
+    # `django-admin startproject` puts a site into a directory below the root of its project.
+    outer = root.parent.parent if root.parent.name == "src" else root.parent
+    is_marked = (
+        outer in above and not _is_home(outer) and _has(outer, *_PACKAGING, *_APPLICATIONS, *_REPOSITORIES)
+    )
+    return outer if is_marked and len(list(root.parent.glob(f"*/{_SITE}"))) == 1 else root
+
+
+def _is_home(directory: Path) -> bool:
+    """`HOME` cannot tell: it differs between the processes of a project, and may be the project's root."""
+    return directory.parent.name in ("home", "Users") or directory == Path("/root")
 
 
 def deployed_path(path: str) -> str:
@@ -163,42 +212,48 @@ def deployed_path(path: str) -> str:
     """
     real = Path(os.path.realpath(path))
     for directory in real.parents:
-        if not (paths := sorted(_paths_from(directory, real))):
+        if not (links := sorted(_release_links(directory, real))):
             continue
-        if len(paths) > 1:
-            # Staging and production may run one release. Only the way to it tells them apart.
-            ways = [Path(os.environ.get("PWD", "/"), way) for way in (*sys.argv[:1], *sys.path, sys.prefix)]
-            used = [(link, rest) for way in ways for link, rest in paths if way.is_relative_to(link)]
-            paths = used or [(link, rest) for link, rest in paths if link.name == "current"]
-        return str(Path(*paths[0]) if paths else real)
-    for release in (real, *real.parents):
-        # The processes of the previous release run on after the link has moved.
-        if release.parent.name == "releases" and os.path.islink(link := release.parent.with_name("current")):
-            return str(link / real.relative_to(release))
+        # Staging and production may run one release. Only the way to it tells them apart.
+        ways = [Path(os.environ.get("PWD", "/"), way) for way in (*sys.argv[:1], *sys.path, sys.prefix)]
+        exact = [one for one in links if one.is_exact]
+        used = [one for one in exact or links if any(way.is_relative_to(one.link) for way in ways)]
+        if len(chosen := used or exact or links) > 1 and not used:
+            chosen = [one for one in chosen if one.link.name == "current"]
+        return str(chosen[0].link / chosen[0].rest if chosen else real)
     return str(real)
+
+
+class _Way(NamedTuple):
+    link: Path
+    rest: Path
+    """The path below the release."""
+    is_exact: bool
+    """False if the link selects another release. The processes of the previous one run on after a deployment."""
 
 
 def _is_release_link(name: str, target: Path) -> bool:
     """Other links are shortcuts, such as `latest`, which may lead to an unrelated project tomorrow."""
-    return name == "current" or target.parent.name == "releases" or target.name.startswith(f"{name}-")
+    is_in_releases = target.parent.name == "releases" and name != "previous"
+    return name == "current" or is_in_releases or target.name.startswith(f"{name}-")
 
 
-def _paths_from(directory: Path, real: Path) -> Iterator[tuple[Path, Path]]:
-    """Each release link in the directory that leads down towards `real`, with the rest of the path."""
+def _release_links(directory: Path, real: Path) -> Iterator[_Way]:
+    """Those in the directory that lead down towards `real`, or to another entry of its `releases` directory."""
     below = real.relative_to(directory).parts
+    is_release = below[0] == "releases" and len(below) > 1
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for link in filter(os.DirEntry.is_symlink, entries):
             with contextlib.suppress(OSError):
+                text = Path(os.readlink(link))
                 # Unrelated links are not resolved, because they may lead to a mount that hangs.
-                if (text := Path(os.readlink(link))).name not in below or not _is_release_link(
-                    link.name, text
-                ):
+                is_related = text.name in below or (is_release and text.parent.name == "releases")
+                if not is_related or not _is_release_link(link.name, text):
                     continue
                 target = Path(os.path.realpath(link))
-                is_trusted = link.stat(follow_symlinks=False).st_uid in (
-                    0,
-                    os.geteuid(),
-                    target.stat().st_uid,
-                )
-                if is_trusted and real.is_relative_to(target):
-                    yield Path(link), real.relative_to(target)
+                if link.stat(follow_symlinks=False).st_uid not in (0, os.geteuid(), target.stat().st_uid):
+                    continue
+                if real.is_relative_to(target):
+                    yield _Way(Path(link), real.relative_to(target), is_exact=True)
+                elif is_release and target.parent == directory / "releases":
+                    yield _Way(Path(link), Path(*below[2:]), is_exact=False)
