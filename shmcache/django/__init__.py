@@ -26,6 +26,7 @@ from ..client.routing.url import Url
 from ..client.transport.turns import end_turn, is_turn_over
 from ..errors import CacheTimeout, ConfigError, LoadFailed
 from ..limits import CACHE_TTL_S_MAX
+from ..protocol.shm.runs import is_manage_py_test
 from .extras import RedisExtras, cache_arguments, tolerant
 from .writes import LoopWriter, ThreadWrites, is_small_data
 
@@ -83,7 +84,7 @@ def _is_test_command() -> bool:
     # During a test, `_is_in_tests` knows whether pytest-django manages this project.
     if is_pytest and "pytest_django.plugin" in sys.modules and "PYTEST_CURRENT_TEST" not in os.environ:
         return True
-    return sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
+    return is_manage_py_test()
 
 
 def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_tests: bool) -> BackendCache:
@@ -92,13 +93,9 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
     secrets = _secrets()
     identity = repr((location, key_prefix, options, secrets, is_in_tests))
     if identity not in _shared:
-        arguments: dict[str, Any] = {
-            "prefix": namespace(
-                "django", key_prefix, location, _home(), cache_arguments(options).get("data_dir")
-            ),
-            "pickle": seal_keys(secrets),
-            **cache_arguments(options),
-        }
+        arguments = cache_arguments(options)
+        prefix = namespace("django", key_prefix, location, _home(), arguments.get("data_dir"))
+        arguments = {"prefix": prefix, "pickle": seal_keys(secrets), **arguments}
         try:
             url = location or None
             if is_in_tests:

@@ -47,11 +47,11 @@ while sorted(glob.glob("/dev/shm/shmcache.*.directory") + glob.glob("shmcache/*.
 
 @pytest.mark.parametrize(
     "command",
-    ["pytest -p shmcache.pytest_plugin -p xdist -n 2 --dist each", "pytest", "unittest"],
-    ids=["xdist", "without the plugin", "unittest"],
+    ["pytest -p shmcache.pytest_plugin -p xdist -n 2 --dist each", "pytest", "unittest", "test_site"],
+    ids=["xdist", "without the plugin", "unittest", "as a script"],
 )
 def test_a_run_has_an_instance_that_ends_with_it(tmp_path, command):
-    write(tmp_path, {"test_site.py": TESTS})
+    write(tmp_path, {"test_site.py": TESTS + "if __name__ == '__main__': unittest.main()"})
     in_container(BESIDE_THE_SITE.format(root=str(tmp_path), command=command))
 
 

@@ -5,8 +5,10 @@ Every pytest process imports this module, so it imports the rest of the package 
 
 import atexit
 import contextlib
+import functools
 import glob
 import os
+import re
 import signal
 import sys
 import time
@@ -36,11 +38,29 @@ def begin_run() -> str:
     return instance
 
 
+def is_manage_py_test() -> bool:
+    return sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
+
+
+@functools.cache
+def _is_unittest_script(file: str) -> bool:
+    """It may create a cache before it imports unittest, so only its name and its text can tell."""
+    if not re.fullmatch(r"(tests?|test_.*|.*_tests?)\.py", os.path.basename(file)) or not os.path.isfile(
+        file
+    ):
+        return False
+    with open(file, "rb") as script:
+        return (
+            re.search(rb"\b(import|from)\b.*\bunittest\b(?!\.mock| import mock)", script.read()) is not None
+        )
+
+
 def run_instance() -> str | None:
     """None outside a test run. The pytest plugin begins its run; this begins those of other runners."""
-    program = getattr(getattr(sys.modules.get("__main__"), "__spec__", None), "name", None)
-    is_django = sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
-    if program == "unittest.__main__" or is_django or "PYTEST_VERSION" in os.environ:
+    main = sys.modules.get("__main__")
+    is_unittest = getattr(getattr(main, "__spec__", None), "name", None) == "unittest.__main__"
+    is_script = _is_unittest_script(getattr(main, "__file__", None) or "")
+    if is_unittest or is_script or is_manage_py_test() or "PYTEST_VERSION" in os.environ:
         return begin_run()
     return os.environ.get(RUN_VARIABLE)
 
