@@ -1946,8 +1946,8 @@ def hiding_patterns(fd: int) -> list[bytes]:
 def is_packed_key(key: bytes) -> bool:
     """Whether a key without its prefix is a tuple or UUID."""
 
-def is_lock(key: bytes, data: bytes) -> bool:
-    """Whether this is a lock of the client, or of a `Cache` with any prefix. `key` has that prefix."""
+def is_lock(key: bytes, data: bytes, stamp: int) -> bool:
+    """Whether this is a lock of the client, of redis-py, or of a `Cache` with any prefix. `key` has that prefix."""
 
 def may_be_reserved(key: bytes, data: bytes) -> bool:
     """Whether some release may have written this for a tag or lock. `key` has no prefix."""

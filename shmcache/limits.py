@@ -1195,7 +1195,7 @@ REFRESH_REST_MS: Final = 100
 RENEWAL_IDLE_S: Final = 2.0
 """The renewal thread stays so long after the last lock, permit or lease has ended."""
 LOCK_CANCEL_WAIT_S: Final = 0.5
-"""A cancelled call of an asyncio `Client.lock` waits so long for its key's deletion, which then goes on in a task."""
+"""An interrupted call of `Client.lock` waits so long for its key's deletion. With asyncio, that then goes on in a task."""
 PERMIT_CLUSTER_MS: Final = 2_000
 """LEASE_REMOTE_MS for a permit of an instance with replicas, where a renewal may pass two routers."""
 RENEWAL_RETRY_S: Final = 0.1

@@ -19,8 +19,8 @@ from ..limits import RENEWAL_IDLE_S, RENEWAL_RETRY_S
 from ..protocol import forks
 from ..protocol.clock import real_seconds
 from ..protocol.connections.plain_sockets import is_monkey_patched
+from ..protocol.interrupts import Block
 from ..protocol.threads import Latch, exclusive, start_sole
-from .interrupts import Block
 
 Command = tuple[Any, ...]
 Running = dict[Any, threading.Thread]

@@ -20,8 +20,8 @@ from ..limits import (
     LOAD_ERROR_CLASSES_MAX,
     LOAD_ERROR_DETAIL_BYTES_MAX,
 )
+from ..protocol.interrupts import suppress_errors
 from .encoding.values import Codec
-from .interrupts import suppress_errors
 
 _CONTROL_FLOW: Final = (StopIteration, StopAsyncIteration)
 _SEALED_AS: Final = b"\xc1 load failure"

@@ -26,6 +26,7 @@ from ..limits import (
     PERMIT_TTL_S_MAX,
 )
 from ..protocol.clock import real_seconds
+from ..protocol.interrupts import Block, watched_exit
 from ..protocol.redaction import redacted
 from ..protocol.threads import Latch
 from .arguments import Key, Seconds, key_bytes, milliseconds
@@ -33,7 +34,6 @@ from .background import Command, Renewal
 from .drivers import Driver, run
 from .encoding import reserved
 from .encoding.values import envelope_of
-from .interrupts import Block, watched_exit
 from .loading.leases import LOAD, new_holder
 from .near import catch_up
 from .outages.outage import is_outage

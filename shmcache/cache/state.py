@@ -68,7 +68,7 @@ def uncounted(command: Command) -> Command:
 
 
 def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = False) -> Any:
-    pipeline = client.pipeline(transaction)
+    pipeline = client._unchecked_pipeline(transaction)
     for command in commands:
         pipeline._run(command)
     return pipeline

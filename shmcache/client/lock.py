@@ -9,7 +9,9 @@ import math
 import os
 import threading
 import time
+import weakref
 from collections.abc import Awaitable, Coroutine, Generator
+from functools import partial
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -25,6 +27,7 @@ from ..errors import (
 )
 from ..limits import LOCK_CANCEL_WAIT_S
 from ..protocol.clock import real_seconds
+from ..protocol.interrupts import Block, watched_exit
 from .requests.arguments import Key
 from .requests.blocking_commands.readiness import Readiness
 
@@ -80,6 +83,10 @@ class LockCore:
         self.blocking, self.blocking_timeout, self.raise_on_release_error = blocking, blocking_timeout, raise_on_release_error
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None
+        self._blocks: dict[int, Block] = {}
+        """See `watched_exit`."""
+        self._watches: dict[Block | None, Block] = {}
+        """By `with` statement, the reference whose callback frees the lock if `__exit__` has not."""
 
     @property
     def _token(self) -> bytes | None:
@@ -133,8 +140,8 @@ class LockCore:
         except LockNotOwnedError:
             return False
 
-    def _acquire(self, sleep: float | None, blocking: bool | None, blocking_timeout: float | None, token: str | bytes | None) -> Calls:
-        mine = _new_token() if token is None else token.encode() if isinstance(token, str) else token
+    def _acquire(self, sleep: float | None, blocking: bool | None, blocking_timeout: float | None, token: str | bytes | None, unique: bytes) -> Calls:
+        mine = unique if token is None else token.encode() if isinstance(token, str) else token
         pause = self.sleep if sleep is None else sleep
         most = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         until = math.inf if most is None else real_seconds() + most
@@ -235,7 +242,34 @@ class Lock(LockCore):
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
     ) -> bool:
         """Try to acquire the lock and return whether it is held. Defaults come from `Client.lock`."""
-        return bool(self._run(self._acquire(sleep, blocking, blocking_timeout, token)))
+        unique, block = _new_token(), self._blocks.pop(threading.get_ident(), None)
+        try:
+            if block is not None and (statement := block()) is not None:
+                self._watches[block] = weakref.ref(statement, partial(self._end_block, block, unique, os.getpid()))
+                del statement
+            if self._run(self._acquire(sleep, blocking, blocking_timeout, token, unique)):
+                return True
+            self._watches.pop(block, None)
+        except BaseException as error:
+            self._watches.pop(block, None)
+            if not isinstance(error, ShmcacheError):
+                self._abandon(unique)
+            raise
+        return False
+
+    def _end_block(self, block: Block, token: bytes, pid: int, _: Block) -> None:
+        """A signal has made Python skip `__exit__`, or has ended it early."""
+        del self._watches[block]
+        if pid == os.getpid():
+            self._abandon(token)
+
+    def _abandon(self, token: bytes) -> None:
+        """Free the lock of an interrupted caller. The first deletion may overtake that caller's last request."""
+        with contextlib.suppress(ShmcacheError):
+            for _ in range(2):
+                self.client.execute_command("DELEX", self.name, "IFEQ", token, timeout=LOCK_CANCEL_WAIT_S)
+        if self._token == token:
+            self.local.token = None
 
     def release(self) -> None:
         """Release the lock.
@@ -265,12 +299,15 @@ class Lock(LockCore):
             raise LockError("Unable to acquire lock within the time specified", self.name)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    @watched_exit
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, block: Block | None = None) -> None:
         try:
             self.release()
-        except LockError:
-            if self.raise_on_release_error:
+        except ShmcacheError as failure:
+            self._watches.pop(block, None)
+            if self.raise_on_release_error or not isinstance(failure, LockError):
                 raise
+        self._watches.pop(block, None)
 
 
 class AsyncLock(LockCore):
@@ -321,7 +358,7 @@ class AsyncLock(LockCore):
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
     ) -> bool:
         """As `Lock.acquire`."""
-        return bool(await self._run(self._acquire(sleep, blocking, blocking_timeout, token)))
+        return bool(await self._run(self._acquire(sleep, blocking, blocking_timeout, token, _new_token())))
 
     async def release(self) -> None:
         """As `Lock.release`. If it is cancelled, the lock is still released."""

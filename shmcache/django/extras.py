@@ -12,6 +12,7 @@ from django.core.cache.backends.base import BaseCache, get_key_func
 from django.core.exceptions import ImproperlyConfigured
 
 from ..cache.backend import BackendCache
+from ..cache.outages.cache_client import CachePipeline
 from ..cache.outages.guarded import GuardedClient
 from ..cache.outages.marks import escaped
 from ..cache.outages.outage import UNREACHED, is_outage
@@ -95,7 +96,7 @@ def _with_redis_errors(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-class _RawPipeline(Pipeline):
+class _RawPipeline(CachePipeline):
     @_with_redis_errors
     def execute(self, *args: Any, **kwargs: Any) -> list[Any]:
         results = super().execute(*args, **kwargs)

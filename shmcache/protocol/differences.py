@@ -16,7 +16,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "PEERDEL",
         "Redis has no such command. See [active-active](../operations/replication.md#invalidate-keys). "
-        "A transaction refuses it.",
+        "STRINGS spares other types, and locks. A transaction refuses it.",
     ),
     (
         "UNCOUNTED, CACHECOUNT",

@@ -14,7 +14,7 @@ import pytest
 import shmcache
 from shmcache.errors import LoadFailed
 from shmcache.limits import LOAD_TIMEOUT_S
-from tests.cache.test_loads import Gate, never
+from tests.cache.test_loads import never
 from tests.support.instance import wait_until
 
 
@@ -167,6 +167,21 @@ def test_nor_for_a_task_of_the_same_cache(in_loop):
     in_loop(main)
 
 
+def test_nor_for_a_thread_whose_load_needs_the_event_loop(local, in_loop):
+    async def main(_):
+        loop, has_begun = asyncio.get_running_loop(), threading.Event()
+
+        def load():
+            has_begun.set()
+            return asyncio.run_coroutine_threadsafe(asyncio.sleep(0, "thread"), loop).result()
+
+        other = loop.run_in_executor(None, local.get_or_compute, "k", load)
+        has_begun.wait()
+        assert (local.get_or_compute("k", lambda: "own"), await other) == ("own", "thread")
+
+    in_loop(main)
+
+
 def test_nor_for_a_thread_that_waits_for_such_a_task(local, in_loop):
     async def main(cache):
         task, may_end = await started(lambda load: cache.get_or_compute("inner", load))
@@ -180,19 +195,18 @@ def test_nor_for_a_thread_that_waits_for_such_a_task(local, in_loop):
     in_loop(main)
 
 
-def test_a_blocking_call_in_a_loop_waits_for_other_loads(local, in_loop):
+def test_a_blocking_call_in_a_loop_waits_for_other_processes(local, in_loop, prefix):
     def release():
         wait_until(lambda: local.stats()["waits"])
-        gate.open.set()
+        local.set("k", "other")
 
     async def main(cache):
         return await cache.get_or_compute("outer", lambda: local.get_or_compute("k", never))
 
-    with ThreadPoolExecutor(2) as pool:
-        pool.submit(local.get_or_compute, "k", gate := Gate("thread"))
-        assert gate.entered.wait(30)
+    local.client.execute_command("LEASE", f"{prefix}k", "other", 30_000)
+    with ThreadPoolExecutor(1) as pool:
         pool.submit(release)
-        assert in_loop(main) == "thread"
+        assert in_loop(main) == "other"
 
 
 # --- tasks and threads that a load has started ------------------------------------------------------

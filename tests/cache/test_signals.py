@@ -89,3 +89,29 @@ def test_a_block_that_ends_in_another_thread_frees_only_its_own_permit(instance,
         assert len(shared._holds) == 1
         assert shared._holds[0] is not kept
         list(second)
+
+
+def interrupt(*_):
+    raise KeyboardInterrupt
+
+
+@pytest.mark.needs_server
+def test_a_permit_outlasts_the_channel_that_an_interrupted_call_drops(instance, prefix):
+    with shmcache.Cache(instance.url, prefix=prefix) as cache, cache.semaphore("s", 1):
+        channels = cache.client._channels
+        dropped = [line for pool in channels._lines.values() for line in iter(pool.take, None)]
+        assert any(line.may_hold_leases for line in dropped)
+        dropped.clear()
+        # This is longer than a permit lasts without a channel.
+        assert not cache.semaphore("s", 1).acquire(timeout=2.5)
+
+
+@pytest.mark.parametrize("step", ["set", "get_stamped", "release"])
+def test_an_interrupted_block_frees_a_lock_of_the_client(instance, prefix, monkeypatch, step):
+    with shmcache.connect(instance.url) as client:
+        lock, write = client.lock(f"{prefix}job"), client.set
+        failing = (lambda *args, **named: interrupt(write(*args, **named))) if step == "set" else interrupt
+        monkeypatch.setattr(lock if step == "release" else lock.client, step, failing)
+        with pytest.raises(KeyboardInterrupt), lock:
+            pass
+        assert not lock.locked()

@@ -1,6 +1,7 @@
 """`clear` and `delete_matching` delete only strings, and no lock. The same holds for their marks."""
 
 import contextlib
+import uuid
 
 import pytest
 
@@ -16,9 +17,11 @@ from tests.support.instance import wait_until
 def test_locks_and_queues_stay(instance, make, prefix, method, is_down):
     cache, client = make(instance.url, prefix=prefix), make(instance.url, timeout=30).client
     holders = [make(instance.url, prefix=prefix + inner, timeout=30) for inner in ("", "inner:")]
-    holders[0].set_many({"text": "a", "empty": "", "block:1": "0" * 24, (1, 2): 3})
+    holders[0].set_many({"text": "a", "empty": "", "block:1": "0" * 24, "md5": "0" * 32, (1, 2): 3})
     holders[0].set("tagged", 1, tags=["sale"])
     client.rpush(f"{prefix}jobs", "job")
+    # This is how redis-py and 0.4.0 take a lock.
+    client.set(f"{prefix}nightly", uuid.uuid1().hex, nx=True)
     with contextlib.ExitStack() as held:
         held.enter_context(client.lock(f"{prefix}export"))
         for holder in holders:
@@ -30,7 +33,8 @@ def test_locks_and_queues_stay(instance, make, prefix, method, is_down):
         if is_down:
             instance.start()
             wait_until(lambda: not has_marks(instance.name))
-        left = ["export", "inner:lock:report", "jobs", "lock:report", *["tag:sale"] * (method != "clear")]
+        left = ["export", "inner:lock:report", "jobs", "lock:report", "nightly"]
+        left += ["tag:sale"] * (method != "clear")
         assert sorted(client.keys()) == [f"{prefix}{key}".encode() for key in left]
 
 

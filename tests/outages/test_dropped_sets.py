@@ -27,6 +27,7 @@ def writes(url, stack):
     cache, loop_cache = shmcache.Cache(url, **options), shmcache.aio.Cache(url, **options)
     site, lib = DjangoCache(url, {"OPTIONS": options}), ShmCache(url, **options)
     region = make_region().configure("shmcache", arguments={"url": url, **options})
+    role = cache.memoize(lambda: "guest", key="role")
     run = stack.enter_context(asyncio.Runner()).run
     stack.callback(lambda: run(loop_cache.close()))
     for one in (cache, site.shmcache, lib._cache, region.backend._cache):
@@ -37,6 +38,7 @@ def writes(url, stack):
         "tags": lambda: cache.set("role", "guest", tags=["user"]),
         "view": lambda: cache.set("role", b"guest", view=True),
         "set_many": lambda: cache.set_many({"role": "guest"}),
+        "refresh": role.refresh,
         "asyncio": lambda: run(loop_cache.set("role", "guest")),
         "django": lambda: site.set("role", "guest"),
         "django xx": lambda: site.set("other", "guest", xx=True),
@@ -101,7 +103,10 @@ def test_the_client_of_a_cache_knows_of_its_outage(instance, is_async):
         began = time.monotonic()
         with pytest.raises(Unavailable):
             done(cache.client.execute_command("RPUSH", "jobs", "b", timeout=60))
+        with pytest.raises(Unavailable):
+            done(cache.client.pipeline().rpush("jobs", "b").execute(timeout=60))
         assert time.monotonic() - began < 30
+        assert done(cache.client.pipeline().lindex("jobs", -1).execute()) == [b"a"]
         assert done(cache.client.lindex("jobs", -1)) == b"a"
         instance.start()
         wait_until(lambda: succeeds(lambda: done(cache.client.set("key", 2))))

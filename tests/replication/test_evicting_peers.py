@@ -126,7 +126,7 @@ def test_a_crash_does_not_end_a_deletion():
         assert other.dbsize() == 0
 
 
-def test_a_clear_deletes_the_older_writes_that_are_still_on_their_way():
+def test_a_clear_deletes_the_older_writes_that_are_still_on_their_way_but_no_lock():
     with (
         peers() as (a, b),
         connect(a) as first,
@@ -136,10 +136,11 @@ def test_a_clear_deletes_the_older_writes_that_are_still_on_their_way():
         settle(a, b)
         with stopped(b.child_pid("relay")):
             second.mset({f"c:{name}": "old" for name in NAMES})
+            second.lock("c:export").acquire()
             time.sleep(0.01)
             cache.clear()
         settle(a, b)
-        assert first.dbsize() == second.dbsize() == 0
+        assert first.keys() == second.keys() == [b"c:export"]
 
 
 def test_a_miss_spares_what_the_other_peer_may_not_evict():

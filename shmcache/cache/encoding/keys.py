@@ -8,7 +8,7 @@ from uuid import UUID
 
 from ...errors import DataError
 from ...limits import CACHE_KEY_DEPTH_MAX
-from ..interrupts import suppress_errors
+from ...protocol.interrupts import suppress_errors
 from . import packing
 
 PACKED_START: Final = b"\xc1"

@@ -19,7 +19,7 @@ from ...errors import DataError
 TAG: Final = b"tag:"
 LOCK: Final = b"lock:"
 STARTS: Final = (TAG, LOCK)
-READ_BYTES: Final = 25
+READ_BYTES: Final = 33
 """So many bytes of a value decide."""
 _GENERATION_BYTES: Final = 8
 LENGTHS: Final = {TAG: _GENERATION_BYTES, LOCK: 24}
@@ -45,9 +45,14 @@ def new_lock_holder() -> bytes:
     return _HOLDER_START + os.urandom(9).hex().encode()
 
 
-def is_spared(name: bytes, key: bytes, data: bytes, clears: bool) -> bool:
+def needs_stamp(name: bytes, data: object) -> bool:
+    """Whether the value is a lock's token if it has a lock's stamp, as the largest one is."""
+    return type(data) is bytes and _engine.is_lock(name, data, 2**64 - 1)
+
+
+def is_spared(name: bytes, key: bytes, data: bytes, stamp: int, clears: bool) -> bool:
     """Whether `clear`, or else `delete_matching`, leaves this string. `key` is `name` without the prefix."""
-    return _engine.is_lock(name, data) or (not clears and may_be_reserved(key, data))
+    return _engine.is_lock(name, data, stamp) or (not clears and may_be_reserved(key, data))
 
 
 def refuse_reserved(key: bytes, data: bytes) -> None:

@@ -28,14 +28,20 @@ enclosing: ContextVar[tuple[Load, ...]] = ContextVar("shmcache loading", default
 """The loads that have called the running code or started its task, the innermost last."""
 asking_tasks: dict[bytes, tuple[int, int]] = {}
 """By holder, the ids of the thread and the task of each asyncio caller that has a lease or waits for one."""
+running_loads: dict[int, Runner] = {}
+"""By the id of their `names`, the loads that are under way in this process."""
 # A pool of processes that a load has started outlives that load.
 forks.after_fork(lambda: enclosing.set(()))
 forks.after_fork(asking_tasks.clear)
+forks.after_fork(running_loads.clear)
 
 
 def blocks_a_load() -> bool:
-    """Whether a blocking wait would stop another task's load. Any other load may depend on that one."""
+    """Whether a blocking wait may stop another caller's load. Any other load may depend on that one."""
     thread, task = current_runner()
+    # A load in another thread may need this event loop, as through `async_to_sync`.
+    if running_asyncio() and any(runner[0] != thread for runner in running_loads.copy().values()):
+        return True
     return any(one[0] == thread and one[1] != id(task) for one in asking_tasks.copy().values())
 
 

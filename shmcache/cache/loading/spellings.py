@@ -5,7 +5,7 @@ from numbers import Integral
 from typing import Any
 from uuid import UUID
 
-from ..interrupts import suppress_errors
+from ...protocol.interrupts import suppress_errors
 from ..state import MISSING
 
 

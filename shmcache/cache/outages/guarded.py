@@ -5,13 +5,13 @@ from collections.abc import Coroutine
 from typing import Any
 
 from ...client import aio
-from ...client.blocking import Client, Pipeline
+from ...client.blocking import Client
 from ...client.core import NOT_READ
 from ...client.requests.arguments import Key, plain
 from ...client.transport.turns import end_turn, is_turn_over
 from ..background import run
 from ..state import uncounted
-from .cache_client import CacheClient, first_key
+from .cache_client import CacheClient, check_pipeline, first_key, keys_at_server
 from .outage import UNREACHED, Outage
 
 
@@ -34,11 +34,6 @@ class GuardedClient(CacheClient):
         self._check()
         return super()._open_steps(timeout)
 
-    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> Pipeline:
-        if transaction:
-            self._check()
-        return super().pipeline(transaction)
-
 
 class LockClient(GuardedClient):
     """The reads of a lock are neither hits nor misses."""
@@ -50,6 +45,16 @@ class LockClient(GuardedClient):
         return super()._run(uncounted(args), timeout)
 
 
+class _AsyncCachePipeline(aio.Pipeline):
+    _client: AsyncCacheClient
+
+    async def execute(self, raise_on_error: bool = True, *, timeout: float | None = None) -> list[Any]:
+        if (outage := self._client._outage).down is not None:
+            await outage.revisit(keys := keys_at_server(self), self._client)
+            check_pipeline(self, outage, keys)
+        return await super().execute(raise_on_error, timeout=timeout)
+
+
 class AsyncCacheClient(aio.Client[bytes]):
     """As `CacheClient`."""
 
@@ -57,6 +62,9 @@ class AsyncCacheClient(aio.Client[bytes]):
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
         return (self._run_async if self._outage.down is None else self._run_in_outage)(args, timeout)
+
+    def pipeline(self, transaction: bool = False, shard_hint: None = None) -> aio.Pipeline:
+        return _AsyncCachePipeline(self, transaction)
 
     async def _run_in_outage(self, args: tuple[Any, ...], timeout: float | None) -> Any:
         if is_turn_over():

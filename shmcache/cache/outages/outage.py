@@ -68,7 +68,7 @@ def _probe_key(target: SetClient, slots: SlotMap, shard: int) -> bytes:
 def probe(target: SetClient, slots: SlotMap, shards: Iterable[int], timeout: float) -> Any:
     """Send each shard a write that changes nothing. Returns what `execute` of a pipeline returns."""
     client: Any = without_ack(target.client)
-    pipeline = client.pipeline()
+    pipeline = client._unchecked_pipeline()
     for shard in shards:
         pipeline.execute_command("LEAVE", _probe_key(target, slots, shard), 0, "HOLDER", "probe")
     return pipeline.execute(raise_on_error=False, timeout=timeout)

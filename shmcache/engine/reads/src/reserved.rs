@@ -1,6 +1,7 @@
 //! Tells the tags and locks of `shmcache.Cache` from a user's value at a key such as `tag:rust` (`cache/encoding/reserved.py`).
 
 use protocol::number::parse_int;
+use shm::clock::is_lock_stamp;
 use shm::envelope::Envelope;
 
 /// Whether the key, which has no prefix, and the length of its value are those of a tag or lock.
@@ -18,12 +19,21 @@ pub fn may_be_reserved(key: &[u8], value: &[u8]) -> bool {
     has_reserved_shape(key, value.len())
         && match key.starts_with(b"tag:") {
             true => Envelope::read(value).is_none() && parse_int(value).is_none(),
-            false => value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
+            false => is_hex(value),
         }
 }
 
-/// Whether this is a lock of the client, or of a `Cache` with any prefix. `key` has that prefix.
-pub fn is_lock(key: &[u8], value: &[u8]) -> bool {
-    let is_of_cache = || value.starts_with(b"10c4ed") && key.windows(5).any(|part| part == b"lock:");
-    value.len() == 24 && (value.starts_with(b"shmlock") || is_of_cache())
+fn is_hex(value: &[u8]) -> bool {
+    value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Whether this is a lock of the client, of redis-py, or of a `Cache` with any prefix. `key` has that prefix.
+///
+/// redis-py's token looks like a cached MD5 digest, but is written with NX, which the stamp shows.
+pub fn is_lock(key: &[u8], value: &[u8], stamp: u64) -> bool {
+    match value.len() {
+        24 => value.starts_with(b"shmlock") || value.starts_with(b"10c4ed") && key.windows(5).any(|part| part == b"lock:"),
+        32 => is_lock_stamp(stamp) && is_hex(value),
+        _ => false,
+    }
 }

@@ -100,8 +100,8 @@ fn is_packed_key(key: &[u8]) -> bool {
 }
 
 #[pyfunction]
-fn is_lock(key: &[u8], data: &[u8]) -> bool {
-    reads::reserved::is_lock(key, data)
+fn is_lock(key: &[u8], data: &[u8], stamp: u64) -> bool {
+    reads::reserved::is_lock(key, data, stamp)
 }
 
 #[pyfunction]

@@ -72,7 +72,7 @@ impl Owner {
         let is_string = found.meta.kind_code() == Kind::String as u8 && !found.meta.is_part();
         let is_spared = || {
             let value = self.value(&(*found).into());
-            is_lock(key, value)
+            is_lock(key, value, self.map.stamp(found.offset))
                 || matches!(mark.scope, Scope::Values { prefix_bytes, .. }
                     if may_be_reserved(key.get(prefix_bytes as usize..).unwrap_or_default(), value))
         };

@@ -5,6 +5,7 @@ use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
+use reads::reserved::is_lock;
 use reads::scan::is_wanted;
 use shm::events::{event, MISSED};
 use shm::layout::{Kind, Meta, Origin};
@@ -121,8 +122,11 @@ impl Owner {
                     glob::matches(exception.glob, databases::bare(key))
                         && [0, owner.value(&found.into()).len()].contains(&(exception.value_bytes as usize))
                 };
+                let stamp = owner.map.stamp(found.offset);
+                let is_spared_lock = deletion.is_for_strings && is_lock(key, owner.value(&found.into()), stamp);
                 // All peers evict a large collection together, so the sender deletes those by name.
-                if owner.map.stamp(found.offset) < record.stamp
+                if stamp < record.stamp
+                    && !is_spared_lock
                     && !owner.is_large_root(&found)
                     && !deletion.exceptions.iter().any(is_spared)
                 {
