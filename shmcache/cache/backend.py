@@ -83,7 +83,7 @@ class BackendCache(Cache):
     def store_one(self, key: Key, value: Any, ttl: Ttl) -> bool:
         """`set`; False if it was dropped."""
         try:
-            return run(self._threads.set_one(key, value, ttl))
+            return self._threads.set_one_blocking(key, value, ttl)
         except DataError as error:
             raise _pickle_error(error) from None
 
@@ -182,7 +182,10 @@ class ProjectCache(BackendCache):
 
     def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = (), view: bool = False) -> None:
         store = store_for(self._store_of(key), view)
-        run(store.set([(key, value)], ttl, tags) if view or tags else store.set_one(key, value, ttl))
+        if view or tags:
+            run(store.set([(key, value)], ttl, tags))
+        else:
+            store.set_one_blocking(key, value, ttl)
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         for store, group in self._by_store(mapping):

@@ -295,7 +295,7 @@ class Driver(ABC):
         try:
             sender = client if is_standalone(client) else await self._sender(client, commands)
             timeout = state.timeout + wait_ms / 1000 if wait_ms else state.timeout
-            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(uncounted(command), timeout)
+            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._unchecked_run(uncounted(command), timeout)
             if self._suspends:
                 result = await result
         except UNREACHED as error:

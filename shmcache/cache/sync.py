@@ -120,7 +120,7 @@ class Cache(BaseCache):
         if view or tags is not _NO_TAGS:
             run(store_for(self._threads, view).set([(key, value)], ttl, tags))
         else:
-            run(self._threads.set_one(key, value, ttl))
+            self._threads.set_one_blocking(key, value, ttl)
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

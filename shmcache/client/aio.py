@@ -234,8 +234,8 @@ class Client(AsyncCommands[Data]):
         """Return a `Pipeline`. Queue commands without `await`, then `await pipeline.execute()`."""
         return Pipeline(self, transaction)
 
-    _unchecked_pipeline = pipeline
-    """For a cache's own commands, which the `pipeline` of its client would refuse during an outage."""
+    _unchecked_run, _unchecked_pipeline = _run_async, pipeline
+    """For a cache's own commands, which the methods of its client would refuse during an outage."""
 
     def lock(self, name: Key, timeout: float | None = None, sleep: float = 0.1, blocking: bool = True, blocking_timeout: float | None = None,
              lock_class: type[AsyncLock] = AsyncLock, thread_local: bool = True, raise_on_release_error: bool = True) -> AsyncLock:  # fmt: skip

@@ -170,8 +170,8 @@ class Client(SyncCommands[Data]):
         """
         return Pipeline(self, transaction)
 
-    _unchecked_pipeline = pipeline
-    """For a cache's own commands, which the `pipeline` of its client would refuse during an outage."""
+    _unchecked_run, _unchecked_pipeline = _run, pipeline
+    """For a cache's own commands, which the methods of its client would refuse during an outage."""
 
     def lock(self, name: Key, timeout: float | None = None, sleep: float = 0.1, blocking: bool = True, blocking_timeout: float | None = None,
              lock_class: type[Lock] = Lock, thread_local: bool = True, raise_on_release_error: bool = True) -> Lock:  # fmt: skip

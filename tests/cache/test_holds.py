@@ -107,7 +107,7 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
             arrived.append(client.execute_command(*delayed.pop()))
         return results
 
-    monkeypatch.setattr(cache.client, "_run", lambda command, _: delayed.append(command) or asyncio.Future())
+    monkeypatch.setattr(cache.client, "_unchecked_run", lambda command, _: delayed.append(command) or asyncio.Future())
     monkeypatch.setattr(cache._state.renewals, "_send", overtake)
     with pytest.raises(TimeoutError):
         asyncio.run(asyncio.wait_for(cache.lock("l", 600).__aenter__(), 0.05))

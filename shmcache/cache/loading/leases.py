@@ -50,11 +50,8 @@ class Leases:
 
     def __init__(self, driver: Driver, load_timeout_ms: int) -> None:
         """Raises RecursionError if the rest of the stack might not suffice to end a lease."""
-        try:
-            sys._getframe(min(_DEEP_FRAMES, sys.getrecursionlimit() - _SPARE_FRAMES))
-        except ValueError:
-            pass
-        else:
+        # This is None for a frame that does not exist, where `_getframe` would spend a microsecond on an exception.
+        if sys._getframemodulename(min(_DEEP_FRAMES, sys.getrecursionlimit() - _SPARE_FRAMES)):
             _descend(_SPARE_FRAMES)
         self._driver, self._state = driver, driver.state
         self._load_timeout_ms = load_timeout_ms

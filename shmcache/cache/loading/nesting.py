@@ -1,8 +1,9 @@
 """Which thread or task runs each load, so that no caller waits for a load that it holds up itself. No I/O."""
 
 from contextvars import ContextVar
+from dataclasses import dataclass
 from threading import get_ident
-from typing import Any, NamedTuple
+from typing import Any
 
 from ...client.transport.turns import running_asyncio
 from ...protocol import forks
@@ -16,11 +17,11 @@ def current_runner() -> Runner:
     return get_ident(), asyncio and asyncio.current_task()
 
 
-class Load(NamedTuple):
+@dataclass(eq=False, slots=True)
+class Load:
     url: str | None
     fingerprint: bytes | None
     names: set[bytes]
-    """It is emptied at the end of the load, because tasks that the load has started keep this record."""
     runner: Runner
 
 
@@ -28,8 +29,8 @@ enclosing: ContextVar[tuple[Load, ...]] = ContextVar("shmcache loading", default
 """The loads that have called the running code or started its task, the innermost last."""
 asking_tasks: dict[bytes, tuple[int, int]] = {}
 """By holder, the ids of the thread and the task of each asyncio caller that has a lease or waits for one."""
-running_loads: dict[int, Runner] = {}
-"""By the id of their `names`, the loads that are under way in this process."""
+running_loads: set[Load] = set()
+"""Those of all threads. A task keeps the record of the load that has started it, also after that load's end."""
 # A pool of processes that a load has started outlives that load.
 forks.after_fork(lambda: enclosing.set(()))
 forks.after_fork(asking_tasks.clear)
@@ -40,7 +41,7 @@ def blocks_a_load() -> bool:
     """Whether a blocking wait may stop another caller's load. Any other load may depend on that one."""
     thread, task = current_runner()
     # A load in another thread may need this event loop, as through `async_to_sync`.
-    if running_asyncio() and any(runner[0] != thread for runner in running_loads.copy().values()):
+    if running_asyncio() and any(load.runner[0] != thread for load in running_loads.copy()):
         return True
     return any(one[0] == thread and one[1] != id(task) for one in asking_tasks.copy().values())
 
