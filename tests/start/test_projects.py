@@ -13,6 +13,7 @@ from shmcache.client.routing import projects
 from tests.support.words import environment
 
 SHOW = "import shmcache; print(shmcache.Cache()._state.url)\n"
+MANAGE = f"{SHOW}# execute_from_command_line"
 SITE = f"lib/python3.{sys.version_info.minor}/site-packages"
 
 
@@ -73,7 +74,7 @@ def a_repository(root):
 def django_with_manage_py(root):
     settings = "SECRET_KEY = 'k' * 50\nCACHES = {'default': {'BACKEND': 'shmcache.django.Cache'}}"
     use = "from django.core.cache import cache; print(cache._cache._state.url)"
-    write(root, {"manage.py": SHOW, "site_/__init__.py": "", "site_/settings.py": settings})
+    write(root, {"manage.py": MANAGE, "site_/__init__.py": "", "site_/settings.py": settings})
     write(root.parent, {"elsewhere/cron.py": use})
     variables = {"PYTHONPATH": root, "DJANGO_SETTINGS_MODULE": "site_.settings"}
     return run(root / "manage.py"), run(root.parent / "elsewhere/cron.py", **variables)
@@ -116,8 +117,9 @@ def a_regular_install_beside_the_checkout(root):
 
 
 def a_site_below_the_root(root):
-    write(root, {"requirements.txt": "", "site_/manage.py": SHOW, "scripts/cron.py": SHOW})
-    return run(root / "site_/manage.py"), run(root / "scripts/cron.py")
+    write(root, {"requirements.txt": "", "web/site_/manage.py": MANAGE, "app/views/manage.py": SHOW})
+    write(root, {"scripts/cron.py": SHOW})
+    return (run(root / name) for name in ("web/site_/manage.py", "app/views/manage.py", "scripts/cron.py"))
 
 
 def the_home_directory_as_root(root):
@@ -196,20 +198,29 @@ def project_of(file):
 
 @pytest.mark.parametrize("marker", ["pyproject.toml", "setup.py", "manage.py", "requirements.txt", ".git"])
 def test_projects_within_a_repository_stay_apart(tmp_path, marker):
-    write(root := tmp_path / "all", {".git/HEAD": "", f"a/{marker}": "", f"b/{marker}": ""})
+    write(root := tmp_path / "all", {".git/HEAD": "", f"a/{marker}": MANAGE, f"b/{marker}": MANAGE})
     for name in "ab":
         assert project_of(root / name / "jobs/cron.py") == str(root / name)
 
 
 @pytest.mark.parametrize("site", ["{}", "services/{}/backend"])
 def test_sites_below_one_pyproject_toml_stay_apart(tmp_path, site):
-    write(tmp_path / "all", {"pyproject.toml": "", **{f"{site.format(name)}/manage.py": "" for name in "ab"}})
+    write(
+        tmp_path / "all",
+        {"pyproject.toml": "", **{f"{site.format(name)}/manage.py": MANAGE for name in "ab"}},
+    )
     for root in (tmp_path / "all" / site.format(name) for name in "ab"):
         assert project_of(root / "jobs/cron.py") == str(root)
 
 
 @pytest.mark.parametrize(
-    "links", [{"live": "2"}, {"current": "2", "previous": "1"}, {"current": "2", "staging": "3"}]
+    "links",
+    [
+        {"live": "2"},
+        {"current": "2", "previous": "1"},
+        {"current": "1", "release": "2"},
+        {"current": "2", "staging": "3"},
+    ],
 )
 def test_the_previous_release_stays_in_its_project(tmp_path, links):
     write(tmp_path, {f"releases/{release}/pyproject.toml": "" for release in "123"})
@@ -217,6 +228,13 @@ def test_the_previous_release_stays_in_its_project(tmp_path, links):
         (tmp_path / link).symlink_to(f"releases/{release}")
     found = {project_of(tmp_path / "releases" / release / "web.py") for release in "12"}
     assert found == {str(tmp_path / next(iter(links)))}
+
+
+def test_other_projects_among_the_releases_stay_apart(tmp_path):
+    write(tmp_path, {f"releases/{name}/pyproject.toml": "" for name in ("shop-1", "shop-2", "blog-1")})
+    (tmp_path / "shop").symlink_to("releases/shop-2")
+    found = [project_of(tmp_path / "releases" / name / "web.py") for name in ("shop-1", "blog-1")]
+    assert found == [str(tmp_path / "shop"), str(tmp_path / "releases/blog-1")]
 
 
 def test_files_in_a_home_or_public_directory_join_no_projects(tmp_path):

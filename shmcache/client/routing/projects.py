@@ -7,6 +7,7 @@ import contextlib
 import functools
 import json
 import os
+import re
 import stat
 import sys
 from collections.abc import Iterator, Mapping
@@ -21,9 +22,10 @@ Namespace = Mapping[str, Any]
 
 _PACKAGING: Final = ("pyproject.toml", "setup.py", "setup.cfg")
 _APPLICATIONS: Final = ("Procfile", "requirements.txt", "Pipfile", "uv.lock")
-_SITE: Final = "manage.py"
-_IN_HOME: Final = ("pyproject.toml", _SITE, "Procfile")
+_IN_HOME: Final = ("pyproject.toml", "Procfile")
 """A repository of dotfiles or a stray file in a home directory must not join the projects below it."""
+_SPARE_LINKS: Final = ("previous", "release", "next")
+"""Deployment tools keep them beside `current`, for the release before and after it."""
 _REPOSITORIES: Final = (".git", ".hg")
 _SITES: Final = ("site-packages", "dist-packages")
 _STANDARD_LIBRARY: Final = Path(os.__file__).parent
@@ -186,18 +188,24 @@ def _marked_root(start: Path) -> Path | None:
             break
     roots = (
         one
-        for names in ((*_PACKAGING, _SITE), _APPLICATIONS, _REPOSITORIES)
+        for names in (_PACKAGING, _APPLICATIONS, _REPOSITORIES)
         for one in above
         if _has(one, *(name for name in names if name in _IN_HOME or not _is_home(one)))
     )
-    if (root := next(roots, None)) is None or _has(root, *_PACKAGING) or not _has(root, _SITE):
-        return root
-    # `django-admin startproject` puts a site into a directory below the root of its project.
-    outer = root.parent.parent if root.parent.name == "src" else root.parent
-    is_marked = (
-        outer in above and not _is_home(outer) and _has(outer, *_PACKAGING, *_APPLICATIONS, *_REPOSITORIES)
-    )
-    return outer if is_marked and len(list(root.parent.glob(f"*/{_SITE}"))) == 1 else root
+    root = next(roots, None)
+    site = next(filter(_is_django_site, above[: above.index(root)] if root else above), None)
+    if root is None or site is None:
+        return root or site
+    # `django-admin startproject` puts a site below its project's root. Several sites are several projects.
+    beside = root.glob("/".join("*" * len(site.relative_to(root).parts)) + "/manage.py")
+    return site if any(one.parent != site and _is_django_site(one.parent) for one in beside) else root
+
+
+def _is_django_site(directory: Path) -> bool:
+    try:
+        return b"execute_from_command_line" in (directory / "manage.py").read_bytes()
+    except OSError:
+        return False
 
 
 def _is_home(directory: Path) -> bool:
@@ -234,8 +242,13 @@ class _Way(NamedTuple):
 
 def _is_release_link(name: str, target: Path) -> bool:
     """Other links are shortcuts, such as `latest`, which may lead to an unrelated project tomorrow."""
-    is_in_releases = target.parent.name == "releases" and name != "previous"
+    is_in_releases = target.parent.name == "releases" and name not in _SPARE_LINKS
     return name == "current" or is_in_releases or target.name.startswith(f"{name}-")
+
+
+def _series(release: str) -> str:
+    """A release's name without its number, time or commit: `shop-1` and `blog-1` are unrelated."""
+    return re.sub(r"[0-9a-f]{7,}.*|v?\d.*", "", release)
 
 
 def _release_links(directory: Path, real: Path) -> Iterator[_Way]:
@@ -255,5 +268,9 @@ def _release_links(directory: Path, real: Path) -> Iterator[_Way]:
                     continue
                 if real.is_relative_to(target):
                     yield _Way(Path(link), real.relative_to(target), is_exact=True)
-                elif is_release and target.parent == directory / "releases":
+                elif (
+                    is_release
+                    and target.parent == directory / "releases"
+                    and _series(target.name) == _series(below[1])
+                ):
                     yield _Way(Path(link), Path(*below[2:]), is_exact=False)

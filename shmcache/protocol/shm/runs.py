@@ -45,9 +45,7 @@ def is_manage_py_test() -> bool:
 @functools.cache
 def _is_unittest_script(file: str) -> bool:
     """It may create a cache before it imports unittest, so only its name and its text can tell."""
-    if not re.fullmatch(r"(tests?|test_.*|.*_tests?)\.py", os.path.basename(file)) or not os.path.isfile(
-        file
-    ):
+    if not re.fullmatch(r"((run)?test.*|.*_tests?)\.py", os.path.basename(file)) or not os.path.isfile(file):
         return False
     with open(file, "rb") as script:
         return (
