@@ -14,7 +14,7 @@ import pytest
 import shmcache
 from shmcache.errors import LoadFailed
 from shmcache.limits import LOAD_TIMEOUT_S
-from tests.cache.test_loads import never
+from tests.cache.test_loads import Gate, never
 from tests.support.instance import wait_until
 
 
@@ -180,6 +180,19 @@ def test_nor_for_a_thread_whose_load_needs_the_event_loop(local, in_loop):
         assert (local.get_or_compute("k", lambda: "own"), await other) == ("own", "thread")
 
     in_loop(main)
+
+
+def test_threads_with_event_loops_of_their_own_share_a_load(local):
+    async def view(load):
+        return local.get_or_compute("k", load)
+
+    with ThreadPoolExecutor(2) as pool:
+        pool.submit(asyncio.run, view(gate := Gate("first")))
+        assert gate.entered.wait(30)
+        second = pool.submit(asyncio.run, view(never))
+        wait_until(lambda: local.stats()["waits"] or second.done())
+        gate.open.set()
+        assert second.result() == "first"
 
 
 def test_nor_for_a_thread_that_waits_for_such_a_task(local, in_loop):

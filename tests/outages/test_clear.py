@@ -19,6 +19,9 @@ def test_locks_and_queues_stay(instance, make, prefix, method, is_down):
     holders = [make(instance.url, prefix=prefix + inner, timeout=30) for inner in ("", "inner:")]
     holders[0].set_many({"text": "a", "empty": "", "block:1": "0" * 24, "md5": "0" * 32, (1, 2): 3})
     holders[0].set("tagged", 1, tags=["sale"])
+    for token in (uuid.uuid1().hex, uuid.uuid4().hex):
+        assert holders[0].add(token, token) and holders[0].get(token) == token
+        client.set(f"{prefix}claim:{token}", "0" * 32, nx=True)
     client.rpush(f"{prefix}jobs", "job")
     # This is how redis-py and 0.4.0 take a lock.
     client.set(f"{prefix}nightly", uuid.uuid1().hex, nx=True)

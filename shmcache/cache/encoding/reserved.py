@@ -65,9 +65,16 @@ def refuse_reserved(key: bytes, data: bytes) -> None:
 
 def as_users(key: bytes, data: bytes) -> bytes:
     """A user's encoded value, in a form that no tag or lock has."""
-    if may_be_reserved(key, data):
-        return _engine.write_envelope(_engine.VALUE_TEXT, 0, (), None, None, None) + data
-    return data
+    return _in_envelope(data) if may_be_reserved(key, data) else data
+
+
+def as_added(name: bytes, data: bytes) -> bytes:
+    """The same for `add`, which writes as a lock does."""
+    return _in_envelope(data) if needs_stamp(name, data) else data
+
+
+def _in_envelope(text: bytes) -> bytes:
+    return _engine.write_envelope(_engine.VALUE_TEXT, 0, (), None, None, None) + text
 
 
 def collision(key: bytes) -> DataError:

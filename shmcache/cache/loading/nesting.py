@@ -40,8 +40,8 @@ forks.after_fork(running_loads.clear)
 def blocks_a_load() -> bool:
     """Whether a blocking wait may stop another caller's load. Any other load may depend on that one."""
     thread, task = current_runner()
-    # A load in another thread may need this event loop, as through `async_to_sync`.
-    if running_asyncio() and any(load.runner[0] != thread for load in running_loads.copy()):
+    # A load in a thread without an event loop may need this one, as through `async_to_sync`.
+    if task and any(load.runner[0] != thread and not load.runner[1] for load in running_loads.copy()):
         return True
     return any(one[0] == thread and one[1] != id(task) for one in asking_tasks.copy().values())
 

@@ -29,11 +29,12 @@ fn is_hex(value: &[u8]) -> bool {
 
 /// Whether this is a lock of the client, of redis-py, or of a `Cache` with any prefix. `key` has that prefix.
 ///
-/// redis-py's token looks like a cached MD5 digest, but is written with NX, which the stamp shows.
+/// redis-py's token is a version 1 UUID that was written with NX, which the stamp shows. Its version and the high bits
+/// of its time, from 2019 to 2061, tell it from a cached MD5 digest.
 pub fn is_lock(key: &[u8], value: &[u8], stamp: u64) -> bool {
     match value.len() {
         24 => value.starts_with(b"shmlock") || value.starts_with(b"10c4ed") && key.windows(5).any(|part| part == b"lock:"),
-        32 => is_lock_stamp(stamp) && is_hex(value),
+        32 => is_lock_stamp(stamp) && is_hex(value) && (&b"11e9"[..]..&b"1218"[..]).contains(&&value[12..16]) && b"89ab".contains(&value[16]),
         _ => false,
     }
 }

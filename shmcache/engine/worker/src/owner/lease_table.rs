@@ -21,8 +21,8 @@ pub const TICKET_LATER: u64 = u64::MAX;
 
 /// A waiter for a lock or permit that asks again within this time after its wait keeps its place.
 const PLACE_KEPT_US: u64 = 2_000_000;
-/// A permit whose holder has closed its line waits so long for a renewal, which is due four times a second.
-const DETACHED_PERMIT_MS: u64 = 2_000;
+/// A permit whose holder has closed its line waits so long for a renewal. It is the default TTL of a lock.
+const DETACHED_PERMIT_MS: u64 = 10_000;
 
 type Bytes = Arc<[u8]>;
 /// A waiter's group, and its number in the order of arrival.
