@@ -108,6 +108,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     _reader_hget: Callable[[Any, Any], Any]
     _reader_sismember: Callable[[Any, Any], Any]
     _reader_zscore: Callable[[Any, Any], Any]
+    _unchecked_run: Callable[..., Any]
     _call: Call
     """The dispatcher's methods, with this client's options and database. They raise Detour while there is none."""
     _call_many: Callable[[list[Any], float, bool], list[Any]]
