@@ -30,7 +30,7 @@ enclosing: ContextVar[tuple[Load, ...]] = ContextVar("shmcache loading", default
 asking_tasks: dict[bytes, tuple[int, int]] = {}
 """By holder, the ids of the thread and the task of each asyncio caller that has a lease or waits for one."""
 running_loads: set[Load] = set()
-"""Those of all threads. A task keeps the record of the load that has started it, also after that load's end."""
+"""Those of all threads. A task keeps the record of the load that has started it, also after its end."""
 # A pool of processes that a load has started outlives that load.
 forks.after_fork(lambda: enclosing.set(()))
 forks.after_fork(asking_tasks.clear)

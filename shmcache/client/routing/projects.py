@@ -237,7 +237,7 @@ class _Way(NamedTuple):
     rest: Path
     """The path below the release."""
     is_exact: bool
-    """False if the link selects another release. The processes of the previous one run on after a deployment."""
+    """False if the link selects another release. The previous one's processes outlast a deployment."""
 
 
 def _is_release_link(name: str, target: Path) -> bool:
@@ -252,7 +252,7 @@ def _series(release: str) -> str:
 
 
 def _release_links(directory: Path, real: Path) -> Iterator[_Way]:
-    """Those in the directory that lead down towards `real`, or to another entry of its `releases` directory."""
+    """Those in the directory that lead down towards `real`, or to another entry of its `releases`."""
     below = real.relative_to(directory).parts
     is_release = below[0] == "releases" and len(below) > 1
     with contextlib.suppress(OSError), os.scandir(directory) as entries:

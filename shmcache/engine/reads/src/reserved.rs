@@ -34,7 +34,12 @@ fn is_hex(value: &[u8]) -> bool {
 pub fn is_lock(key: &[u8], value: &[u8], stamp: u64) -> bool {
     match value.len() {
         24 => value.starts_with(b"shmlock") || value.starts_with(b"10c4ed") && key.windows(5).any(|part| part == b"lock:"),
-        32 => is_lock_stamp(stamp) && is_hex(value) && (&b"11e9"[..]..&b"1218"[..]).contains(&&value[12..16]) && b"89ab".contains(&value[16]),
+        32 => {
+            is_lock_stamp(stamp)
+                && is_hex(value)
+                && (&b"11e9"[..]..&b"1218"[..]).contains(&&value[12..16])
+                && b"89ab".contains(&value[16])
+        }
         _ => false,
     }
 }
