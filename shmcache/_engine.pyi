@@ -1808,9 +1808,6 @@ def encode_value(
     None as for a `pack_value` that does not expand. Raises as `write_envelope`.
     """
 
-def matches_fingerprint(stored: bytes | None, expected: bytes | None, needs_fingerprints: bool) -> bool:
-    """Whether a reader may use a value. `needs_fingerprints`: a value without one matches no fingerprint."""
-
 def plain_value(data: bytes) -> int | str | bytes:
     """A value without an envelope: an int if INCR takes it for one, else a str if it is UTF-8."""
 
@@ -1907,7 +1904,7 @@ class HubCore:
 class NearTable:
     """The confirmed copies of a near cache, by keys without their prefix. Times are seconds of CLOCK_BOOTTIME."""
 
-    def __init__(self, unsure: object, needs_fingerprints: bool) -> None: ...
+    def __init__(self, unsure: object) -> None: ...
     def fetch(self, key: object, _load: object = None, /) -> Any:
         """The value, if neither it nor the table's trust has ended; else `unsure`."""
     def fetch_matching(self, key: object, fingerprint: bytes, _load: object = None, /) -> Any:
@@ -1976,21 +1973,24 @@ class Miss:
 class CallSite:
     """A memoized function's locator, with what makes it outdated."""
 
-    def __new__(cls, locate: Callable[..., Any], row: bytes, markers: tuple[object, object], watch: tuple[object, object] | None, probe: Callable[[], bool] | None) -> CallSite: ...
+    def __new__(cls, locate: Callable[..., Any], row: bytes, markers: tuple[object, object], bindings: list[Any], probe: Callable[[], bool] | None) -> CallSite: ...
     @property
     def locate(self) -> Callable[..., tuple[str, bytes]]: ...
     def is_outdated(self) -> bool: ...
     def fetch(self, source: Fetcher | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], is_checked: bool = True, /) -> Any:
         """The result of a call, or a `Miss`. A `source` that is no fetcher is called like `fetch_matching`."""
 
-def are_bound(bindings: list[Any], absent: object) -> bool:
-    """Whether each variable of a `Watch` still has its object."""
+def are_bound(bindings: list[Any]) -> bool:
+    """Whether nothing has changed of what the bindings of a `Watch` record."""
+
+def contents_of(holder: object) -> tuple[object, ...]:
+    """The objects in a list, set or cell, or the keys and values of a dict or of another object's `__dict__`."""
 
 class Fetcher:
     """Hits of one cache, from shared memory."""
 
-    def __init__(self, prefix: bytes, unpack: ValueUnpacker, missing: object, unsure: object, needs_fingerprints: bool = False) -> None:
-        """`unpack` makes a value of a msgpack payload. `needs_fingerprints`: a value without one matches no fingerprint."""
+    def __init__(self, prefix: bytes, unpack: ValueUnpacker, missing: object, unsure: object) -> None:
+        """`unpack` makes a value of a msgpack payload."""
     def attached(
         self, reader: Reader, codec: object, table_in: Callable[[Any], Any], row_name: Callable[[Any], bytes], region_paths: list[tuple[str, str]]
     ) -> Fetcher:

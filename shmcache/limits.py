@@ -1121,12 +1121,6 @@ MEMOIZE_TAKEOVER_MS: Final = 600_000
 """A memoized call replaces a rival's result at most once in this time. It also limits a variant's TTL and `stale`."""
 FINGERPRINT_CACHE_ENTRIES: Final = 4_096
 """Code objects, classes and function names of which a process remembers what it has computed."""
-FINGERPRINT_SOURCES_MAX: Final = 256
-"""Parsed source files that a process keeps."""
-FINGERPRINT_IMPORTS_MAX: Final = 65_536
-"""Modules whose time of import a process notes. A further one counts as imported when the process started."""
-FINGERPRINT_DEFINITIONS_MAX: Final = 1_000
-"""A fingerprint covers the code of so many functions and classes, the nearest first."""
 THREAD_LOCAL_SEARCH_OBJECTS_MAX: Final = 200
 """A refresh looks for thread-locals in so many nested objects, the nearest first. It skips a container with more items."""
 FINGERPRINT_DEPTH_MAX: Final = 40
@@ -1134,8 +1128,6 @@ FINGERPRINT_OBJECTS_MAX: Final = 200_000
 """Results that depend on a value with more or more deeply nested objects are not shared between processes."""
 FINGERPRINT_BYTES_MAX: Final = 256 << 20
 """Captured arrays are read up to this total size. A further one counts by its identity, as a connection does."""
-FINGERPRINT_IDENTITIES_MAX: Final = 256
-"""Closures of one function whose objects a process recognizes. An older one counts as new."""
 LOAD_TIMEOUT_S: Final = 30
 LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
 FUNCTION_TAG_S: Final = 30 * 86_400

@@ -109,7 +109,7 @@ def test_the_tests_of_the_guide_pass_without_a_server(project: Project) -> None:
     assert done.returncode == 0 and "2 passed" in done.stdout, done.stdout
 
 
-def test_a_reload_keeps_results_unless_their_code_has_changed(project: Project) -> None:
+def test_a_reload_after_an_edit_computes_the_results_again(project: Project) -> None:
     if project.run(OWN_DEV_SHM.format("true")).returncode:
         skip_for_lack("root, for mount and pid namespaces")
     port, ready = free_port(), "Application startup complete"
@@ -128,7 +128,7 @@ def test_a_reload_keeps_results_unless_their_code_has_changed(project: Project) 
 
     wait_until(is_reloading, START_S_MAX, "the reloader")
     wait_until(lambda: log.read_text().count(ready) > 1, START_S_MAX, "the reload")
-    assert prices(site) == (900, 500)
+    assert prices(site) == (500, 500)
 
 
 def gunicorn(url: str, port: int, workers: int) -> str:

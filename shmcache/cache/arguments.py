@@ -150,8 +150,8 @@ class Rules:
     times_out: bool = True
     """After twice `load_timeout_ms` a waiter gets CacheTimeout. False: it loads for itself."""
     view: View = False
-    background: bool | None = None
-    """Whether a stale value is refreshed in the background. None: where `loading/scopes.py` finds that safe."""
+    background: bool = False
+    """Whether a stale value is refreshed in the background."""
     has_jitter: bool = True
 
     def __setstate__(self, state: list[Any]) -> None:
@@ -178,7 +178,7 @@ class Rules:
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
             times_out="load_timeout" in options,
             view=checked_view(options.get("view")),
-            background=background,
+            background=bool(background),
         )
 
     @classmethod

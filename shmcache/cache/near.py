@@ -81,10 +81,8 @@ class NearCache:
         unsure: object,
         connect: Callable[[], Client],
         warn: Callable[[str, object, float], None],
-        *,
-        has_release: bool,
     ) -> None:
-        self.table = NearTable(unsure, has_release)
+        self.table = NearTable(unsure)
         self._new_copies = partial(Copies, self.table, prefix, entries_max)
         self._connect, self._warn = connect, warn
         self._distrusted_at = 0.0

@@ -13,7 +13,7 @@ from .arguments import listed
 from .call_keys import is_plain_data, name_of
 from .fingerprints.bytecode import facts_of
 from .fingerprints.functions import globals_of, layers_of
-from .fingerprints.sources import is_program, package_of
+from .fingerprints.sources import package_of
 from .key_patterns import Pattern
 
 KeyOption = str | Callable[..., Any] | None
@@ -104,7 +104,7 @@ class Signature:
         parameters = list(signature.parameters.values())
         positional = [one.name for one in parameters if one.kind < one.VAR_POSITIONAL]
         variables = layers[-1].__code__.co_freevars if type(layers[-1]) is FunctionType else ()
-        if is_program(namespace) and type(layers[-1]) is FunctionType:
+        if type(layers[-1]) is FunctionType:
             variables += (*namespace, *(path[0] for path in facts_of(layers[-1].__code__).paths))
         ignored = frozenset(_ignored(item, signature, variables) for item in listed(ignore, "ignore"))
         first = next(iter(signature.parameters), "")

@@ -1,6 +1,7 @@
 """What all threads and event loops that use one cache share: settings, counters, the way to shared memory."""
 
 import logging
+import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -24,6 +25,7 @@ from .background import Command, Pool
 from .encoding import packing, pickle_keys
 from .encoding.tables import table_in
 from .encoding.values import Codec, Generations
+from .fingerprints.functions import Resolved
 from .loading.exits import wait_for_refreshes
 from .loading.flights import Flights, Refreshes
 from .loading.reports import Counts, Reports
@@ -170,7 +172,7 @@ class State:
         self.outage = self.client._outage = Outage(self.client)
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
-        self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))
+        self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
         self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}
         self.memory = memory = self.client._route.memory
@@ -184,7 +186,7 @@ class State:
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
         self.near: NearCache | None = None
         if checked_size(near) and address.endpoint:
-            self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn, has_release=bool(release))
+            self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn)
         self._detach()
         self.dropped.listen(self._expose_readers)
         self.begin_process()
@@ -194,7 +196,7 @@ class State:
 
     def _leave_memory(self, is_emptied: bool) -> None:
         if is_emptied:
-            self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))
+            self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
             self.counts.update(dict.fromkeys(self.counts, 0))
             self.flights = Flights()
         self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
@@ -319,6 +321,14 @@ class State:
             _log.warning("shmcache: %s: %.500s", text, redacted(reason))
             error = reason[-1] if isinstance(reason, tuple) else reason
             _log.debug("shmcache: details of that warning: %.500r", reason, exc_info=error if isinstance(error, Exception) else None)
+
+    def warn_if_private(self, function: str, resolved: Resolved, remedy: str) -> None:
+        if resolved.reading and (variable := resolved.reading.findings.private_variable):
+            text = (
+                f"the results of {function} stay in this process, because the contents of {variable} cannot be read. "
+                f"If that variable does not affect them, {remedy}"
+            )
+            self.warn(text, function, math.inf)
 
     def note_unstored(self, count: int, reason: object) -> None:
         """So many results of a load are returned to their callers, but not stored."""

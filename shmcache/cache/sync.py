@@ -79,8 +79,7 @@ class Cache(BaseCache):
 
         * `ttl`: may be a function that takes the result and returns its TTL; with 0 or less it is not stored.
         * `stale`: seconds after `ttl` in which the old value is returned while it is refreshed.
-        * `background`: with False, one caller refreshes a stale value inline. By default a thread or task does
-          so, unless the load can reach a thread-local or a database session.
+        * `background`: with True, a thread or task refreshes a stale value. By default one caller does so inline.
         * `none_ttl`: the TTL of a None result; `ttl` by default.
         * `tags`: see `delete_tag`.
         * `load_timeout`: seconds after which the next waiter loads too; 30 by default.

@@ -59,7 +59,7 @@ def test_arguments_that_share_a_key_have_separate_results(cache, caplog):
         assert [user(UserQuery("orders", name)) for name in ("ann", "bob", "ann")] == ["ann", "bob", "ann"]
         assert [first({"a": 1, "b": 2}), first({"b": 2, "a": 1})] == ["a", "b"]
         assert [is_ann(ANN), is_ann(BOB)] == [True, False]
-    assert len(caplog.records) == 1
+    assert not caplog.records
     assert first.delete({"a": 1, "b": 2}) and cache.get(first.key({"b": 2, "a": 1})) is None
 
 
@@ -71,7 +71,7 @@ def test_a_key_with_a_memory_address_is_refused(local):
         for user in (User(), [User()], len.__call__, lambda: 1):
             if key != "{user:{width}}" or isinstance(user, User):
                 with pytest.raises(DataError, match="memory address"):
-                    local.memoize(key=key)(lambda user, width="": 1)(user)
+                    local.memoize(key=key, ignore=["width"])(lambda user, width="": 1)(user)
     with pytest.raises(DataError, match="memory address"):
         local.get_or_compute_many([User()], list, key="profile:{}")
     assert local.memoize(key="{line}")(lambda line: 1)("<User object at 0x7f0000000000>") == 1
@@ -79,7 +79,9 @@ def test_a_key_with_a_memory_address_is_refused(local):
 
 @pytest.mark.parametrize("pattern", ["a{{b}}{x}", "{x!r:>8}|{y.real:.2f}", "{}-{}", "{1}{x[0]}", "{y:{y}}"])
 def test_patterns_are_format_strings(local, pattern):
-    assert local.memoize(key=pattern)(lambda x, y: 1).key("ab", 3) == pattern.format("ab", 3, x="ab", y=3)
+    assert local.memoize(key=pattern, ignore=["x", "y"])(lambda x, y: 1).key("ab", 3) == pattern.format(
+        "ab", 3, x="ab", y=3
+    )
 
 
 def test_closures_and_wrappers_keep_their_results_side_by_side(cache):
@@ -105,11 +107,12 @@ def test_closures_over_distinct_connections_are_kept_apart(local, connection_to)
     assert [name_in(local, connection_to(name))() for name in "abcd"] == list("abcd")
 
 
-def test_a_closure_of_each_request_hits_if_it_has_a_key_or_ignores_its_connection(local, connection_to):
-    for options in ({"key": "name"}, {"ignore": ["connection"]}):
+def test_a_closure_of_each_request_hits_only_if_it_ignores_its_connection(local, connection_to, caplog):
+    for options, second in (({"key": "name"}, "b"), ({"ignore": ["connection"]}, "a")):
         assert name_in(local, connection_to("a"), **options)() == "a"
         gc.collect()
-        assert name_in(local, connection_to("b"), **options)() == "a"
+        assert name_in(local, connection_to("b"), **options)() == second
+    assert caplog.text.count("the contents of connection cannot be read") == 1
 
 
 def test_the_connection_of_a_freed_closure_is_closed(local, connection_to):
@@ -120,7 +123,8 @@ def test_the_connection_of_a_freed_closure_is_closed(local, connection_to):
         return sum(type(one) is sqlite3.Connection for one in gc.get_objects())
 
     before, kept = connections(), connection_to("kept")
-    assert [name_in(local, one)() for one in (kept, connection_to("freed"))] == ["kept", "freed"]
+    first = name_in(local, kept)
+    assert [first(), name_in(local, connection_to("freed"))()] == ["kept", "freed"]
     assert connections() == before + 1
     again = name_in(local, kept)
     assert (again(), again.cache_info().hits) == ("kept", 1)
@@ -202,7 +206,7 @@ def test_two_methods_with_one_pattern_do_not_mix(cache):
     assert [user.summary(), user.orders(), user.friends()] == ["ordersfriends", "orders", "friends"]
     assert (cache.get("user:1"), bytes(cache.view("user:1"))) == ("friends", b"friends")
     cache.set("user:1", "set by hand")
-    assert user.orders() == "set by hand"
+    assert user.orders() == "orders"
 
 
 def test_two_loaders_without_a_key_do_not_mix(cache):

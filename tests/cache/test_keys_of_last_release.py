@@ -1,4 +1,4 @@
-"""Memoized calls have the keys, fingerprints and errors of the previous release, and share its results."""
+"""Memoized calls have the keys and errors of the previous release, whose results are misses."""
 
 import contextlib
 import json
@@ -80,13 +80,6 @@ def serve(loop):
         except Exception as error:
             return f"raises {type(error).__name__}: {error}"
 
-    def parts(stored):
-        # The order of an envelope's tags, and so its checksum, varies from load to load.
-        at, tags = 9, []
-        for _ in range(stored[8]):
-            tags.append(stored[at : (at := at + 1 + stored[at] + 8)].hex())
-        return stored[:6].hex(), sorted(tags), stored[at:].hex()
-
     def call(function, /, *args, **kwargs):
         own = [function.__self__] if inspect.ismethod(function) else []
         misses = function.cache_info().misses
@@ -94,7 +87,7 @@ def serve(loop):
         found["key"] = attempt(function.key, [*own, *args], kwargs)
         if not found["result"].startswith("raises"):
             key = function.key(*own, *args, **kwargs)
-            found["stored"] = parts(cache.client.get(key.encode(errors="surrogatepass")))
+            found["stored"] = cache.client.exists(key.encode(errors="surrogatepass"))
             if not found["loads"]:
                 cache.delete(key)
         return found
@@ -235,8 +228,8 @@ def evaluator(*command):
 
 
 @pytest.mark.parametrize("release", cases(LATEST))
-def test_each_release_hits_what_the_other_has_stored(release, tmp_path):
-    """The stored bytes contain the fingerprint. A call that fails has the same error in both releases."""
+def test_both_releases_use_one_key_and_each_has_its_own_result(release, tmp_path):
+    """So a deletion by either reaches both. A call that fails has the same error in both releases."""
     source, lines = program_and_lines(random.Random(run_seed()))
     (script := tmp_path / "main.py").write_text(source, encoding="utf-8")
     shared = 0
@@ -251,6 +244,6 @@ def test_each_release_hits_what_the_other_has_stored(release, tmp_path):
                 assert new(line) == expected, line
                 continue
             miss, hit = expected | {"loads": 1}, expected | {"loads": 0}
-            assert [expected, new(line), new(line), old(line)] == [miss, hit, miss, hit], line
+            assert [expected, new(line), new(line)] == [miss, miss, hit], line
             shared += 1
     assert 0.7 * len(lines) < shared < 0.95 * len(lines)

@@ -174,12 +174,12 @@ def test_a_load_that_asks_for_its_own_key(local):
 
 def test_a_stale_value_is_served_while_one_refreshes(make, long_leases):
     first, other = make(), make()
-    first.get_or_compute("k", lambda: "old", 0.001, stale=600)
+    first.get_or_compute("k", lambda: "old", 0.001, stale=600, background=True)
     wait_until(lambda: first.get("k") is None)
     gate = Gate("new")
-    assert first.get_or_compute("k", gate, 600, stale=600) == "old"
+    assert first.get_or_compute("k", gate, 600, stale=600, background=True) == "old"
     assert gate.entered.wait(30)
-    assert [cache.get_or_compute("k", never, 600, stale=600) for cache in (first, other)] == ["old"] * 2
+    assert [cache.get_or_compute("k", never, 600, stale=600, background=True) for cache in (first, other)] == ["old"] * 2
     gate.open.set()
     wait_until(lambda: other.get("k") == "new")
     assert (first.stats()["loads"], other.stats()["loads"], other.stats()["stale"]) == (2, 0, 1)
@@ -194,13 +194,13 @@ def test_a_failed_refresh_leaves_the_stale_value_and_rests(local, caplog):
         tries.append((time.monotonic(), request.get()))
         raise OSError("the source is down")
 
-    local.get_or_compute("k", lambda: "old", 0.001, stale=600, tags=["t"])
-    wait_until(lambda: local.get_or_compute("k", fails, 1, stale=600) == "old" and len(tries) == 2)
+    local.get_or_compute("k", lambda: "old", 0.001, stale=600, background=True, tags=["t"])
+    wait_until(lambda: local.get_or_compute("k", fails, 1, stale=600, background=True) == "old" and len(tries) == 2)
     assert tries[1][0] - tries[0][0] > 0.95 and tries[0][1] == 7
     assert caplog.text.count("OSError") == 1
     local.delete_tag("t")
     with pytest.raises((LoadFailed, OSError), match="the source is down"):
-        local.get_or_compute("k", fails, 1, stale=600)
+        local.get_or_compute("k", fails, 1, stale=600, background=True)
 
 
 def test_many_are_loaded_by_one_call(cache):

@@ -5,7 +5,6 @@ import importlib
 import os
 import subprocess
 import sys
-import threading
 import time
 import types
 from pathlib import Path
@@ -13,8 +12,6 @@ from pathlib import Path
 import pandas as pd
 import pytest
 
-from shmcache.cache.fingerprints.functions import Function
-from shmcache.cache.fingerprints.sources import PARSED_AS
 from tests.support.instance import running_instance
 from tests.support.markdown import named_files
 
@@ -95,8 +92,6 @@ def test_an_edit_between_runs_misses(project, edit):
         for rate in (19, 7):
             project.write(taxes=taxes(edit, rate), prices=prices(header, f"{name}['de']"))
             assert project.start().rate() == rate
-        again = project.start().rate
-        assert (again(), again.cache_info().hits) == (7, 1)
 
 
 @pytest.mark.slow_after_first
@@ -140,17 +135,14 @@ def test_a_first_call_after_the_files_have_changed_stores_nothing_for_the_new_co
     assert project.start().rate() == 7
 
 
-@pytest.mark.parametrize(
-    "switch", [Path.symlink_to, lambda path, new: new.rename(path)], ids=["link", "rename"]
-)
-def test_a_path_may_switch_to_a_release_with_older_files(project, tmp_path, switch):
+def test_a_path_may_switch_to_a_release_with_older_files(project, tmp_path):
     (tmp_path / "second").mkdir()
     for release, rate in ((Project(tmp_path / "second"), 7), (project, 19)):
         release.write(taxes=taxes("computed", rate), prices=prices("from taxes import VAT"))
     old = project.start()
     project.write()
     project.root.unlink()
-    switch(project.root, tmp_path / "second")
+    project.root.symlink_to(tmp_path / "second")
     assert (old.rate(), project.start().rate()) == (19, 7)
 
 
@@ -210,25 +202,6 @@ def test_a_link_behind_a_link_may_switch(project, tmp_path):
     live.unlink()
     live.symlink_to("new")
     assert (old.rate(), project.start().rate()) == (19, 7)
-
-
-def test_workers_share_a_table_whose_condition_reads_their_own_state(project):
-    header = "from taxes import *\nif ID:\n VAT = {'de': 7}"
-    project.write(taxes="import uuid\nID = uuid.uuid4().hex", prices=prices(header))
-    project.start().rate()
-    again = project.start().rate
-    assert (again(), again.cache_info().hits) == (7, 1)
-
-
-def test_a_long_computation_is_not_repeated(project):
-    project.write(prices=prices("TOTAL = sum(1 for _ in range(1000))", "TOTAL"))
-    rate, files = project.start().rate, []
-    sys.setprofile(lambda frame, *_: files.append(frame.f_code.co_filename))
-    try:
-        assert rate() == 1000
-    finally:
-        sys.setprofile(None)
-    assert files.count(PARSED_AS) < 1000
 
 
 def run(folder, program, *arguments, **variables):
@@ -333,10 +306,10 @@ for _ in range(4):
 @pytest.mark.slow
 def test_eight_workers_on_two_paths_share_results(instance, tmp_path):
     shop = named_files(Path(__file__).parents[2] / "docs/guides/fastapi.md")["shop.py"]
-    reads = "STARTED, PID, HOST, ID, state.COUNT, state.REQUESTS, TABLE, PASSED, NESTED, ALIASED, INFO, LAZY"
+    reads = "TABLE, PASSED, NESTED, ALIASED, INFO, LAZY"
     assert shop.count("    row") == 2
     shop = shop.replace("    row", f"    repr([{reads}, PEERS, NAMES, SIZE])\n    row")
-    header = "import state\nfrom state import *\nfrom state import STARTED, PID, HOST, ID\n"
+    header = "import state\nfrom state import *\n"
     shop = header + shop.replace("none_ttl=10", "none_ttl=600").replace("(ttl=60,", "(ttl=600,")
     shop = shop.replace('prefix="shop:"', 'prefix="shop:", timeout=60')
     misses = []
@@ -357,132 +330,6 @@ def test_a_frame_has_one_key_whatever_pandas_has_cached(local):
     assert key(load()) == key(used) == key(used.copy()) != key(load("2021"))
     used.index.freq = None
     assert key(used) != key(load())
-
-
-def test_a_thread_local_is_found(project):
-    project.write(taxes="import threading\nlocal = threading.local()\nclass Holder: own = threading.local()")
-    for expression, is_found in (("taxes.local.x", True), ("taxes.Holder().own", True), ("taxes.x", False)):
-        project.write(prices=prices("import taxes", expression))
-        assert Function(project.start().rate, has_project=False).resolve().reaches_thread_local is is_found
-    captured = threading.local()
-    assert Function(lambda: captured.x, has_project=False).resolve().reaches_thread_local
-
-
-TAXES = "class Taxes:\n def vat(self): return self.base() + @\n def base(self): return 0\n"
-HIDDEN_EDITS = {
-    "a field": "class Shop:\n taxes: Taxes\n @cache.memoize(ignore=['self'])\n"
-    " def total(self): return self.taxes.vat()\n"
-    "def rate():\n shop = Shop(); shop.taxes = Taxes(); return shop.total()",
-    "a constructor's parameter": "class Shop:\n def __init__(self, taxes: 'Taxes | None'):"
-    " self.taxes = taxes\n"
-    " @cache.memoize(key='total', ignore=['self'])\n def total(self): return self.taxes.vat()\n"
-    "def rate(): return Shop(Taxes()).total()",
-    "an ignored argument": "@cache.memoize(ignore=['taxes'])\n"
-    "def total(taxes: Taxes | None): return taxes.vat()\n"
-    "def rate(): return total(Taxes())",
-}
-# `Absent` stands for a name that is imported only for type checkers.
-HIDDEN_EDITS |= {
-    name: f"import typing\n{setup}\n@cache.memoize(ignore=['taxes'])\ndef total{head}: return taxes.vat()\n"
-    "def rate(): return total(Taxes())"
-    for name, (setup, head) in {
-        "an unknown result": ("", "(taxes: Taxes) -> Absent"),
-        "an unknown attribute": ("", "(taxes: Taxes) -> typing.Absent"),
-        "a union with an unknown class": ("", "(taxes: Taxes | Absent)"),
-        "an alias": ("type Alias = Taxes", "(taxes: Alias)"),
-        "a recursive alias with an unknown class": (
-            "type Alias = Taxes | list[Alias] | Absent",
-            "(taxes: Alias)",
-        ),
-        "a quoted alias": ("Alias = Taxes | None", "(taxes: 'Alias')"),
-        "a new type": ("Alias = typing.NewType('Alias', Taxes)", "(taxes: Alias)"),
-        "a bound": ("T = typing.TypeVar('T', bound='Taxes')", "(taxes: T)"),
-        "a quoted type parameter": ("", "[T: Taxes](taxes: 'T')"),
-        "constraints": ("", "[T: (Taxes, int)](taxes: T)"),
-    }.items()
-}
-
-
-@pytest.mark.parametrize("edit", HIDDEN_EDITS)
-def test_a_method_counts_whose_class_only_an_annotation_names(project, local, edit):
-    project.write(prices=f"from caches import cache\nfrom taxes import Taxes\n{HIDDEN_EDITS[edit]}")
-    for vat, loads in ((7, 1), (19, 2), (19, 2)):
-        project.write(taxes=TAXES.replace("@", str(vat)))
-        assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
-
-
-MODEL = "class Model(BaseModel): n: @"
-VALIDATED = {
-    "a class": ("", "@", "'1'"),
-    "a model": (MODEL, "Model", "{'n': '1'}"),
-    "a quoted model": (MODEL, "Annotated[Optional['Model'], 'some text']", "{'n': '1'}"),
-    "a quoted field": (f"{MODEL}\nclass Outer(BaseModel): n: 'Model'", "Outer", "{'n': {'n': '1'}}"),
-    "a quoted model in an alias": (f"{MODEL}\nAlias = Union['Model', None]", "Alias", "{'n': '1'}"),
-    "a quoted alias": (f"{MODEL}\nAlias: TypeAlias = 'Model | None'", "Alias", "{'n': '1'}"),
-    "an alias in an alias": (
-        "Inner = Annotated[str, AfterValidator(lambda n: @(n))]\nAlias = Optional['Inner']",
-        "Alias",
-        "'1'",
-    ),
-    "a generic base": (
-        f"{MODEL}\nclass Page[T](BaseModel): n: T\nclass Models(Page[Model]): pass",
-        "Models",
-        "{'n': {'n': '1'}}",
-    ),
-    "a validator": (
-        "def convert(n): return @(n)\nAmount = Annotated[str, AfterValidator(convert)]",
-        "Amount",
-        "'1'",
-    ),
-}
-VALIDATING = "from typing import *\nfrom pydantic import AfterValidator, BaseModel, validate_call\n"
-FUTURES = ["", "from __future__ import annotations\n"]
-
-
-@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
-@pytest.mark.parametrize("case", VALIDATED)
-def test_the_annotations_of_a_validated_helper_count(project, local, case, future):
-    setup, annotation, argument = VALIDATED[case]
-    helper = f"def helper(a: {annotation}):\n while hasattr(a, 'n'): a = a.n\n return repr(a)"
-    for kind, result, loads in (("int", "1", 1), ("float", "1.0", 2), ("float", "1.0", 2)):
-        source = f"{VALIDATING}{setup}\nDECORATOR\n{helper}".replace("@", kind)
-        source = source.replace("DECORATOR", "@validate_call")
-        project.write(prices=future + prices(source, f"helper({argument})"))
-        assert (project.start().rate(), local.stats()["loads"]) == (result, loads)
-
-
-@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
-@pytest.mark.parametrize(
-    "annotation",
-    ["Literal['train']", "Renamed['train']", "Step", "Annotated[str, 'train']", "'no expression'"],
-)
-def test_a_text_in_an_annotation_is_no_variable(project, local, annotation, future):
-    for size in (1, 2):
-        source = (
-            "from typing import *\nfrom typing import Literal as Renamed\nStep = Literal['train'] | None\n"
-        )
-        source += f"train = {size}\nclass Job: step: {annotation}"
-        project.write(prices=future + prices(source, "Job.__name__"))
-        assert (project.start().rate(), local.stats()["loads"]) == ("Job", 1)
-
-
-ITEM = "class Item(BaseModel): n: int = VAT\ndef item():\n "
-MODEL_EDITS = {
-    "the field of a local model": ITEM + "class Local(BaseModel): item: Item\n return Local(item={}).item.n",
-    "a local helper": ITEM
-    + "@validate_call\n def get(a: int, item: Item): return item.n\n return get(1, {})",
-    "the keyword of a class": "class Item(BaseModel, str_to_upper=VAT == 19): n: str\n"
-    "def item(): return 19 if Item(n='a').n == 'A' else 7",
-}
-
-
-@pytest.mark.parametrize("future", FUTURES, ids=["lazy", "future"])
-@pytest.mark.parametrize("edit", MODEL_EDITS)
-def test_an_edited_model_misses(project, local, edit, future):
-    for vat, loads in ((7, 1), (19, 2), (19, 2)):
-        source = VALIDATING + MODEL_EDITS[edit].replace("VAT", str(vat))
-        project.write(prices=future + prices(source, "item()"))
-        assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
 
 
 VALIDATED_PROGRAM = """
@@ -512,12 +359,12 @@ def test_processes_share_the_results_of_a_validated_function(tmp_path, instance,
         )
 
 
-def test_the_version_of_a_helper_counts(project, monkeypatch):
-    for version in (1, 2):
-        monkeypatch.setenv("RATE", str(version))
-        helper = f"import os\n@cache.memoize(version={version})\ndef helper(): return os.environ['RATE']"
-        project.write(prices=prices(helper, "helper()"))
-        assert project.start().rate() == str(version)
+def test_a_named_release_or_a_version_still_heeds_variables(make):
+    namespace = {"__name__": "shop", "__file__": "/missing/shop.py"}
+    exec("def rate(): return VAT", namespace)
+    for rate in (make(release="a").memoize(namespace["rate"]), make().memoize(namespace["rate"], version=1)):
+        for namespace["VAT"] in (7, 19):
+            assert rate() == namespace["VAT"]
 
 
 @pytest.mark.parametrize(("alias", "name"), [("current_app", "VAT"), ("app", "vat")])

@@ -216,7 +216,9 @@ def test_a_failed_refresh_leaves_the_result(local):
 
 
 def test_a_row_is_refreshed_in_its_callers_thread(local):
-    thread = local.memoize(0.001, stale=60)(lambda rows: (threading.get_ident(), next(NUMBERS)))
+    thread = local.memoize(0.001, stale=60, background=True)(
+        lambda rows: (threading.get_ident(), next(NUMBERS))
+    )
     first = thread([User(id=1)])
     time.sleep(0.002)
     second = thread([User(id=1)])

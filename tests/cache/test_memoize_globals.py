@@ -4,17 +4,17 @@ import builtins
 import logging
 import os
 import re
-import runpy
 import subprocess
 import sys
 import textwrap
 import threading
+import types
 
 import pytest
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
-from shmcache.cache.fingerprints import contents, variables
+from shmcache.cache.fingerprints import contents
 from tests.support.instance import wait_until
 
 IMPORTS = """
@@ -86,14 +86,16 @@ def kernel(local, tmp_path, monkeypatch):
 @pytest.fixture
 def script(local, tmp_path, monkeypatch):
     """Runs a program as `__main__`. Its source is the same each time; `N` comes from the command line."""
+    # A new patch would end all results.
+    monkeypatch.setattr(sys, "argv", ["", ""])
+    monkeypatch.setitem(sys.modules, "__main__", sys.modules["__main__"])
 
     def run(program, number=1):
-        (path := tmp_path / "job.py").write_text(
-            IMPORTS + "N = int(sys.argv[1])\n" + textwrap.dedent(program)
-        )
-        monkeypatch.setattr(sys, "argv", [str(path), str(number)])
-        given = {"cache": local, "folder": tmp_path}
-        return runpy.run_path(str(path), given, "__main__")["result"]
+        sys.argv[1] = str(number)
+        sys.modules["__main__"] = main = types.ModuleType("__main__")
+        vars(main).update(cache=local, folder=tmp_path)
+        exec(IMPORTS + "N = int(sys.argv[1])\n" + textwrap.dedent(program), vars(main))
+        return main.result
 
     return run
 
@@ -109,8 +111,7 @@ def test_a_script_hits_only_with_the_same_values(script, name):
     program = setup + function(expression) + "result = f(), f(), f.cache_info().misses"
     first, again, changed = script(program, 1), script(program, 1), script(program, 2)
     assert (first, changed) == ((1, 1, 1), (2, 2, 1))
-    # A second object with a resource is new to this process; a real restart is tested below.
-    assert again == (1, 1, 0) or name in ("connection", "instance with a lock", "argparse with a file")
+    assert again == (1, 1, 0) or name == "connection"
 
 
 @pytest.mark.slow_after_first
@@ -187,7 +188,6 @@ def test_logs_counters_and_ignored_variables_do_not_count(script):
         from random import randint, random
         log, stats, total = [], types.SimpleNamespace(calls=0), 0
         started = time.time()
-        getattr(log, 'append')(N)
         @cache.memoize(ignore=["started"])
         def f(x):
             global total
@@ -199,6 +199,52 @@ def test_logs_counters_and_ignored_variables_do_not_count(script):
     """
     (first, calls), again = script(program, 1), script(program, 2)
     assert (first[:2], calls, again) == (first[2:], 2, (first, 0))
+
+
+def test_a_script_s_list_counts_at_every_call(script):
+    program = "rows = [1]" + function("sum(rows)") + "first = f()\nrows.append(N)\nresult = first, f()"
+    assert [script(program, 1), script(program, 2)] == [(1, 2), (1, 3)]
+
+
+def test_a_recursive_function_may_log_its_calls(script):
+    program = "log = []\n@cache.memoize\ndef fib(n):\n log.append(n)\n"
+    program += " return n if n < 2 else fib(n - 1) + fib(n - 2)\n"
+    assert script(program + "result = fib(20), fib(20), len(log)") == (6765, 6765, 21)
+
+
+def test_a_large_variable_hides_no_other_and_counts_again_when_it_has_shrunk(script, monkeypatch):
+    monkeypatch.setattr(contents, "FINGERPRINT_OBJECTS_MAX", 10)
+    program = "data, params = [[[0]] for _ in range(9)], {'k': 1}" + function("len(data) * params['k']")
+    assert script(program + "first = f()\nparams['k'] = 2\nresult = first, f()") == (9, 18)
+    program = "data = [1] * 11" + function("sum(data)") + "result = [f()]\n"
+    assert script(program + "for data[:] in ([1], [2]): result.append(f())") == [11, 1, 2]
+
+
+CONFIGURED = {
+    "Flask": "import flask\napp = flask.Flask('shop')\napp.config['VAT'] = N\n"
+    "def f(): return app.config['VAT']",
+    "constant key": "D, K = {'a': {'b': N}}, 'a'\ndef f(): return D[K]['b']",
+    "method": CLASS + "config = Config(N)\ndef f(): return config.get()",
+    "argument": CLASS + "config = Config(N)\ndef f(): return (lambda one: one.rate)(config)",
+}
+
+
+def module_function(cache, source, number):
+    namespace = {"__name__": "shop", "__file__": "/missing/shop.py", "N": number}
+    exec(source, namespace)
+    return cache.memoize(namespace["f"])
+
+
+@pytest.mark.parametrize("name", CONFIGURED)
+def test_the_named_configuration_of_a_module_counts(local, name):
+    functions = [module_function(local, CONFIGURED[name], number) for number in (1, 1, 2)]
+    assert [(f(), f.cache_info().hits) for f in functions] == [(1, 0), (1, 1), (2, 0)]
+
+
+def test_the_counters_and_times_that_a_module_keeps_do_not_count(local):
+    source = "last, STATS = N, {'calls': N}\ndef f():\n global last\n last = last + 1\n STATS['calls'] += 1"
+    functions = [module_function(local, source, number) for number in (1, 5)]
+    assert [(f(), f.cache_info().hits) for f in functions] == [(None, 0), (None, 1)]
 
 
 NESTED = "config = types.SimpleNamespace(model={'rate': 1})"
@@ -213,6 +259,8 @@ IN_PLACE = {
     "copied": (CLASS + "config = Config(1)", "Config(config.rate).get()", "config.rate = 2"),
     "dict": ("config = {'rate': 1}", "config['rate']", "config['rate'] = 2"),
     "nested": (NESTED, "config.model.get('rate')", "config.model.update(rate=2)"),
+    "array": ("config = numpy.ones(1)", "int(config[0])", "config[0] = 2"),
+    "subscript": ("config = {'EUR': 1}", "config[None or 'EUR']", "config['EUR'] = 2"),
     "unpacked": ("config = {'start': 1}", "sum([], **config)", "config['start'] = 2"),
 }
 
@@ -231,8 +279,7 @@ class Api:
     def fetch(self, x): self._note(x); return x * self.rate
     def open(self): self.db = self.db or sqlite3.connect(':memory:')
     def count(self, name): self.counts[name] += 1
-    def write(self): self.written = object()
-api = Api(); api.write()
+api = Api()
 state = types.SimpleNamespace(inner=types.SimpleNamespace(calls=0), counts={'all': 0})
 """
 
@@ -248,7 +295,7 @@ state = types.SimpleNamespace(inner=types.SimpleNamespace(calls=0), counts={'all
     ],
 )
 def test_what_the_function_itself_changes_invalidates_nothing(script, body):
-    program = f"{API}@cache.memoize\ndef f(x): {body}\nfor x in (1, 2, 1, 2): f(x); api.write()\n"
+    program = f"{API}@cache.memoize\ndef f(x): {body}\nfor x in (1, 2, 1, 2): f(x)\n"
     assert script(program + "result = f.cache_info().misses") == 2
 
 
@@ -281,25 +328,29 @@ def test_a_variable_that_main_assigns_counts(script):
 
 def test_a_variable_that_is_too_large_is_not_shared(script, monkeypatch, caplog):
     monkeypatch.setattr(contents, "FINGERPRINT_BYTES_MAX", 100)
-    monkeypatch.setattr(variables, "_reported", set())
     program = (
         "large = numpy.full(100, N)" + function("int(large[0])") + "result = f(), f(), f.cache_info().hits"
     )
     with caplog.at_level(logging.WARNING, "shmcache"):
         assert [script(program, 1), script(program, 2)] == [(1, 1, 1), (2, 2, 1)]
-    assert caplog.text.count("__main__.large is too large") == 1
+    assert caplog.text.count("the contents of large cannot be read") == 1
 
 
 def test_a_background_refresh_is_not_stored_under_earlier_values(local):
-    namespace = {"__name__": "__main__", "cache": local, "go": threading.Event(), "rate": 1}
-    exec(function("go.wait(30) and rate", "0.001, stale=60, key='k'"), namespace)
-    namespace["go"].set()
+    # The objects of a module do not count.
+    (events := types.ModuleType("events")).go = go = threading.Event()
+    namespace = {"__name__": "__main__", "cache": local, "events": events, "rate": 1}
+    exec(
+        function("events.go.wait(30) and rate", "0.001, stale=60, background=True, key='k'"),
+        namespace,
+    )
+    go.set()
     assert namespace["f"]() == 1
     wait_until(lambda: local.get("k") is None)
-    namespace["go"].clear()
+    go.clear()
     assert namespace["f"]() == 1
     namespace["rate"] = 2
-    namespace["go"].set()
+    go.set()
     local.close()
     namespace["rate"] = 1
     assert namespace["f"]() == 1
@@ -344,6 +395,8 @@ def test_a_restarted_jupyter_kernel_hits_only_with_the_same_values(instance, pre
     assert run_all([1] * len(SETTINGS)) == dict.fromkeys(SETTINGS, (1, 0))
     changed = {"instance", "connection"}
     expected = {name: (2, 0) if name in changed else (1, 1) for name in SETTINGS}
+    # A file cannot be read, so the result has ended with its kernel.
+    expected["argparse with a file"] = 1, 0
     assert run_all([number for number, _ in expected.values()]) == expected
 
 

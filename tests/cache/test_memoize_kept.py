@@ -142,7 +142,7 @@ def test_coroutines_and_pickled_functions_keep_results(instance, prefix):
 @pytest.mark.parametrize("stale", [0, 6000])
 def test_a_kept_result_expires(stale):
     with memory_cache() as memory, signed(memory.url) as cache:
-        function = cache.memoize(unique, ttl=600, stale=stale, copy=False)
+        function = cache.memoize(unique, ttl=600, stale=stale, background=True, copy=False)
         old = kept_result(function, 0)
         testing.Clock(cache).advance(601)
         assert (function(0) == old) == bool(stale)

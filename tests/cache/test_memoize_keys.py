@@ -14,6 +14,7 @@ from pydantic import SecretBytes, SecretStr
 from sqlalchemy import make_url
 
 import shmcache
+from shmcache.client.routing.projects import current_project
 from shmcache.errors import DataError
 
 
@@ -54,17 +55,45 @@ def test_the_advised_key_names_all_parameters(local, caplog):
         local.memoize(classmethod(User.count))
 
 
-def test_a_parameter_that_the_key_omits_gets_one_warning(local, caplog):
+def test_a_parameter_that_the_key_omits_is_refused(local):
     def orders(user, year, width=1): ...
 
-    for _ in range(2):
-        local.memoize(key="orders:{user}")(orders)(1, 2020)
-    (record,) = caplog.records
-    assert "omits year, width" in record.getMessage()
+    with pytest.raises(DataError, match="omits year, width"):
+        local.memoize(key="orders:{user}")(orders)
     local.memoize(key="{0}:{year:{width}}")(orders)
     local.memoize(key="{}", ignore=["year", 2])(orders)
     local.memoize(key=lambda *_: "k")(orders)
-    assert len(caplog.records) == 1
+
+
+class Named:
+    def __init__(self, currency):
+        self.currency = currency
+
+    def __str__(self):
+        return "account"
+
+
+def test_a_field_whose_text_omits_its_state_counts_by_its_contents(local):
+    currency = local.memoize(key="currency:{account}")(lambda account: account.currency)
+    assert [currency(Named(name)) for name in ("EUR", "USD")] == ["EUR", "USD"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_result_can_be_set_and_read_without_a_load(local, is_async):
+    async def load(sku):
+        return "computed"
+
+    def done(result):
+        return asyncio.run(result) if is_async else result
+
+    price = local.memoize(load if is_async else lambda sku: "computed", key="price:{sku}", tags=["sku:{sku}"])
+    local.set("price:a", "plain")
+    with pytest.raises(KeyError):
+        done(price.get("a"))
+    assert done(price.set("primed", sku="a")) is None
+    assert done(price.get("a")) == done(price("a")) == "primed"
+    local.delete_tag("sku:a")
+    assert done(price("a")) == done(price.get("a")) == "computed"
 
 
 class Login(pydantic.BaseModel):
@@ -170,11 +199,13 @@ def test_the_ttl_of_get_or_compute_may_depend_on_the_result(cache):
     assert 400 < cache.ttl("none") <= 500
 
 
-def test_the_ttl_of_memoize_may_depend_on_the_result(local, monkeypatch):
+def test_the_ttl_of_memoize_may_depend_on_the_result(local, request):
     async def echo(name):
         return name
 
-    monkeypatch.setattr(shmcache.cache.sync, "_default", lambda _: local)
+    # A patch would give the results private keys.
+    shmcache.cache.sync._defaults[current_project()] = local
+    request.addfinalizer(shmcache.cache.sync._defaults.clear)
     for call in (
         local.memoize(ttl=TTLS.get, key="k:{name}")(lambda name: name),
         shmcache.cached(lambda name: name, ttl=TTLS.get, key="k:{name}").refresh,
@@ -193,9 +224,12 @@ def test_tags_outlast_a_computed_ttl_and_stale_follows_it(local, prefix):
         local.client.ttl(f"{prefix}tag:long") > local.ttl("long"),
         local.client.ttl(f"{prefix}tag:forever"),
     ) == (True, -1)
-    local.get_or_compute("k", lambda: "old", ttl=lambda _: 0.001, stale=60)
+    local.get_or_compute("k", lambda: "old", ttl=lambda _: 0.001, stale=60, background=True)
     time.sleep(0.002)
-    assert (local.get("k"), local.get_or_compute("k", lambda: "new", ttl=lambda _: 60, stale=60)) == (
+    assert (
+        local.get("k"),
+        local.get_or_compute("k", lambda: "new", ttl=lambda _: 60, stale=60, background=True),
+    ) == (
         None,
         "old",
     )

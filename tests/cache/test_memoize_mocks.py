@@ -50,14 +50,14 @@ class Orders:
     def __init__(self, session):
         self.session = session
 
-    @cache.memoize(key="orders")
+    @cache.memoize(key="orders", ignore=["self"])
     def all(self):
         return self.load()
 
     def load(self):
         return self.session.query()
 
-@cache.memoize(0.001, key="slow", stale=60)
+@cache.memoize(0.001, key="slow", stale=60, background=True)
 def slow():
     wait()
     return fetch()
@@ -99,10 +99,11 @@ def monkeypatched(method, *arguments):
 
 @contextlib.contextmanager
 def assigned(target, name, value):
-    old = getattr(target, name)
+    old = vars(target).copy()
     setattr(target, name, value)
     yield
-    setattr(target, name, old)
+    delattr(target, name)
+    vars(target).update(old)
 
 
 PATCHES = {
@@ -227,10 +228,10 @@ def test_each_activation_of_a_patch_has_its_own_results(shop):
     assert run("first") and run("second")
 
 
-def test_an_unrelated_patch_changes_nothing(shop, local, monkeypatch):
-    monkeypatch.setenv("SHOP_OTHER", "1")
-    with mock.patch("shop.download"), mock.patch("os.getlogin"):
-        assert shop.price("a") == local.get("price:a")
+def test_a_fake_that_is_assigned_by_hand_is_noticed(shop):
+    with assigned(shop, "fetch", lambda: "fake"):
+        assert "fake" in shop.price("a")
+    assert "real" in shop.price("a")
 
 
 def test_an_async_mock(shop):
@@ -304,7 +305,7 @@ def test_the_running_application_does_not_get_a_mock_s_result(shop, tmp_path):
     assert "777" not in output("print(shop.price('b'))")
     with mock.patch.object(shop.Database, "query", return_value="fake"):
         shop.price("c")
-    assert (shop.price("b"), shop.price.cache_info().hits) == (shop.price.__wrapped__("b"), 1)
+    assert shop.price("b") == shop.price.__wrapped__("b")
     assert "fake" not in output("print(shop.price('c'))")
 
 

@@ -13,7 +13,6 @@ from tests.support.memoize_pairs import run_pairs
 from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
-STATELESS = {"redefined class", "class constant"}
 
 
 def long(*values):
@@ -45,13 +44,10 @@ def test_pairs_in_two_processes(instance, first, count):
     def run(side, hash_seed):
         command = [sys.executable, "-m", "tests.support.memoize_pairs", instance.url, first, count, side]
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}
-        results = json.loads(subprocess.check_output(list(map(str, command)), cwd=ROOT, env=environment))
-        # Processes share the results of a closure over a connection, by design.
-        return [result for result in results if "connection" not in result[1]]
+        return json.loads(subprocess.check_output(list(map(str, command)), cwd=ROOT, env=environment))
 
     loaded, again, other = run(0, "1"), run(0, "2"), run(1, "3")
     assert not with_outcome("wrong", loaded + again + other)
-    # An object without attributes counts by its identity, which processes share only for the first closure.
-    missed = [one for one in with_outcome("loaded", again) if not STATELESS.intersection(one[1])]
+    missed = [one for one in with_outcome("loaded", again) if "connection" not in one[1]]
     # A key pattern contains the text of a set, whose order depends on the hash seed.
     assert not [one for one in missed if not ("pattern field" in one[1] and {"set", "frozenset"} & {*one[1]})]

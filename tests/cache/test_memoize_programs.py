@@ -16,7 +16,6 @@ APP = """
 import os, time
 import rates
 from rates import FEE
-STARTED = time.time()
 NAMES = {{1: "{name}"}}
 NAMES[2] = "{second}"
 
@@ -27,7 +26,7 @@ class Tax:
 
 @cache.memoize({options})
 def get_user(uid):
-    return NAMES[1], NAMES[2], helper(), rates.RATE, FEE, Tax().of({amount}), STARTED
+    return NAMES[1], NAMES[2], helper(), rates.RATE, FEE, Tax().of({amount}), time.time()
 
 def helper():
     return {helper}
@@ -67,13 +66,7 @@ def started(instance, prefix):
 def test_edited_code_misses(local, deploy, part):
     old = deploy(local)(1)
     edited = deploy(local, **{part: 22})
-    assert edited(1) == edited.__wrapped__(1) != old
-
-
-def test_a_moved_program_with_new_comments_shares_results_on_a_named_instance(local, deploy):
-    result = deploy(local)(1)
-    moved = deploy(local, "two", "# A comment.\n\nUNRELATED = 1\n")
-    assert moved(1) == result != moved.__wrapped__(1)
+    assert edited(1)[:-1] == edited.__wrapped__(1)[:-1] != old[:-1]
 
 
 def test_a_version_replaces_the_code(local, deploy):
@@ -86,9 +79,8 @@ def test_a_version_replaces_the_code(local, deploy):
 def test_two_projects_do_not_share_results_on_an_auto_started_instance(started, deploy, options):
     """The two have the same code: only their data may differ."""
     first = deploy(started, options=options)(1)
-    assert deploy(started, options=options)(1) == first
     second = deploy(started, "two", options=options)
-    assert second(1) == second.__wrapped__(1)
+    assert second(1) != first
     assert second.delete(1)
 
 
@@ -140,7 +132,7 @@ def output(python, path, *arguments, **environment):
 
 @pytest.mark.slow
 @pytest.mark.needs_server
-def test_processes_share_a_closure_over_a_connection_and_can_be_sent_functions(instance, prefix, tmp_path):
+def test_processes_can_be_sent_functions_and_share_no_closure_over_a_connection(instance, prefix, tmp_path):
     (tmp_path / "main.py").write_text("""
 import multiprocessing, os, sqlite3, sys, joblib, shmcache
 cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], when_down="raise", timeout=30)
@@ -157,7 +149,7 @@ def query(connection):
     return cache.memoize(lambda: connection and os.getpid())()
 
 def work(given, function):
-    return given.get("k"), function(1), query(sqlite3.connect(":memory:"))
+    return given.get("k"), function(1), query(sqlite3.connect(":memory:")) == os.getpid()
 
 if __name__ == "__main__":
     cache.set("k", "v")

@@ -11,7 +11,11 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 POOL = {"pool_size": 2, "max_overflow": 0, "pool_timeout": 5}
-OPTIONS = [{"ignore": ["session"]}, {"key": "user:{uid}"}, {"key": lambda session, uid: f"user:{uid}"}]
+OPTIONS = [
+    {"ignore": ["session"]},
+    {"key": "user:{uid}", "ignore": ["session"]},
+    {"key": lambda session, uid: f"user:{uid}"},
+]
 IDS = ["ignore", "pattern", "function"]
 
 
@@ -20,7 +24,7 @@ def test_stale_hits_leave_no_connection_checked_out(local, tmp_path, options):
     engine = create_engine(f"sqlite:///{tmp_path}/db", **POOL)
     threads = []
 
-    @local.memoize(0.001, stale=60, **options)
+    @local.memoize(0.001, stale=60, background=True, **options)
     def user(session, uid):
         threads.append(threading.current_thread())
         return session.scalar(text("select :uid"), {"uid": uid})
@@ -37,7 +41,7 @@ def test_stale_hits_leave_no_connection_checked_out(local, tmp_path, options):
 def test_stale_hits_of_tasks_leave_no_connection_checked_out(local, tmp_path):
     tasks = []
 
-    @local.memoize(0.001, stale=60, ignore=["session"])
+    @local.memoize(0.001, stale=60, background=True, ignore=["session"])
     async def user(session, uid):
         tasks.append(asyncio.current_task())
         return await session.scalar(text("select :uid"), {"uid": uid})
@@ -58,7 +62,9 @@ def test_one_caller_refreshes_and_the_others_do_not_wait(make):
     def load(session):
         return session()
 
-    here, elsewhere = (make().memoize(0.001, stale=60, ignore=["session"])(load) for _ in range(2))
+    here, elsewhere = (
+        make().memoize(0.001, stale=60, background=True, ignore=["session"])(load) for _ in range(2)
+    )
     entered, released = threading.Event(), threading.Event()
     assert here(lambda: "old") == "old"
     time.sleep(0.002)
@@ -71,7 +77,7 @@ def test_one_caller_refreshes_and_the_others_do_not_wait(make):
 
 
 def test_tasks_do_not_wait_and_a_cancelled_refresh_passes_on(local):
-    @local.memoize(0.001, stale=60, ignore=["session"])
+    @local.memoize(0.001, stale=60, background=True, ignore=["session"])
     async def load(session):
         return await session()
 
@@ -91,14 +97,14 @@ def test_tasks_do_not_wait_and_a_cancelled_refresh_passes_on(local):
 
 
 def test_a_failed_refresh_returns_the_stale_value(local, caplog):
-    load = local.memoize(0.001, stale=60, ignore=["session"])(lambda session: session())
+    load = local.memoize(0.001, stale=60, background=True, ignore=["session"])(lambda session: session())
     assert load(lambda: "old") == "old"
     time.sleep(0.002)
     assert (load(lambda: 1 / 0), "ZeroDivisionError" in caplog.text) == ("old", True)
 
 
 def test_plain_arguments_are_still_refreshed_in_the_background(local):
-    load = local.memoize(0.001, stale=60, key="k")(lambda value: value)
+    load = local.memoize(0.001, stale=60, background=True, key=lambda _: "k")(lambda value: value)
     assert load("old") == "old"
     time.sleep(0.002)
     assert load("new") == "old"
@@ -128,7 +134,7 @@ def late_page(query):
     ],
 )
 def test_a_background_refresh_stores_nothing_for_changed_arguments(local, make, key):
-    page, query = local.memoize(0.001, stale=60, key=key)(late_page), make()
+    page, query = local.memoize(0.001, stale=60, background=True, key=key)(late_page), make()
     assert page(query) == 1
     time.sleep(0.002)
     assert page(query) == 1

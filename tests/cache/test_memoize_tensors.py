@@ -59,7 +59,7 @@ def tensors():
     base, named = np.arange(4), Tensor([0, 1])
     named.name = "x"
     views = base, base[:2], base[2:], base[::2], base.reshape(2, 2), base.reshape(2, 2).T, base.view("f8")
-    with_gradients = Tensor([0, 1], True), Tensor([0, 1], True, Tensor([1, 1]))
+    with_gradients = Tensor([0, 1], False, Tensor([1, 2])), Tensor([0, 1], False, Tensor([1, 1]))
     return [*map(Tensor, views), *with_gradients, named, Parameter([0, 1]), Parameter([0, 2])]
 
 def load(value):
@@ -72,6 +72,10 @@ kept = tensors() + tensors()
 for tensor in [*kept, Tensor([2, 3])]:
     for value in (tensor, {"x": [tensor]}, Batch(tensor), types.SimpleNamespace(x=tensor)):
         by_arguments(value)
+try:
+    by_arguments(Tensor([0, 1], True))
+except shmcache.errors.DataError as error:
+    assert "requires_grad" in str(error)
 for values in sys.argv[2:]:
     by_pattern(Tensor(list(values.encode())))
 """

@@ -171,7 +171,7 @@ def test_the_remaining_version_gets_the_key_and_variants_expire(options):
 def test_a_stale_result_is_not_replaced_by_a_rival():
     cache = shmcache.Cache("memory://")
     cache.clear()
-    functions = versions(cache, 2, ttl=100, stale=9000)
+    functions = versions(cache, 2, ttl=100, stale=9000, background=True)
     results = results_of(functions)
     owner = results.index(cache.get(functions[0].key("a")))
     Clock(cache).advance(101)

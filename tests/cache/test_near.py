@@ -179,7 +179,7 @@ def test_copies_end_on_time_without_the_hub(cache, instance):
     with stopped(instance.hub_pid()):
         time.sleep(max(0, ends - time.monotonic()))
         assert cache.get_many(["ttl", "stale"]) == {}
-    assert cache.get_or_compute("stale", lambda: 2, ttl=60, stale=60) == 1
+    assert cache.get_or_compute("stale", lambda: 2, ttl=60, stale=60, background=True) == 1
     wait_until(lambda: cache.get("stale") == 2)
 
 

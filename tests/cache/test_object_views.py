@@ -146,9 +146,9 @@ def test_waiters_and_coroutines_get_views(signed):
 
 
 def test_stale_and_touched_values_stay_views(signed):
-    signed.get_or_compute("k", columns, 0.001, stale=100, view=True)
+    signed.get_or_compute("k", columns, 0.001, stale=100, background=True, view=True)
     wait_until(lambda: signed.view("k") is None)
-    stale = signed.get_or_compute("k", lambda: columns(1), 100, stale=100, view=True)["n"]
+    stale = signed.get_or_compute("k", lambda: columns(1), 100, stale=100, background=True, view=True)["n"]
     assert is_shared(stale) and holds(stale, 0)
     wait_until(lambda: signed.touch("k", 100))
     assert is_shared(signed.view("k")["n"]) and holds(signed.view("k")["n"], 1)

@@ -126,10 +126,12 @@ def test_a_task_may_write_before_its_waiter_runs(instance, prefix, kinds):
 
 
 def test_stale_results_are_private(signed):
-    signed.get_or_compute("k", lambda: block(0), 0.001, stale=100, view="private")
+    signed.get_or_compute("k", lambda: block(0), 0.001, stale=100, background=True, view="private")
     wait_until(lambda: signed.view("k") is None)
     gate = threading.Event()
-    stale = [signed.get_or_compute("k", gate.wait, 100, stale=100, view="private") for _ in "12"]
+    stale = [
+        signed.get_or_compute("k", gate.wait, 100, stale=100, background=True, view="private") for _ in "12"
+    ]
     gate.set()
     assert all(map(is_shared, stale))
     assert_independent(stale)

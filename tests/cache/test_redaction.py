@@ -51,7 +51,7 @@ def test_a_failed_refresh_is_logged_without_its_text(local, log, background, sou
             local.client.execute_command("SET", "k", "v", SECRET)
         raise LookupError(SECRET)
 
-    local.get_or_compute(SECRET, lambda: "old", 0.001, stale=600)
+    local.get_or_compute(SECRET, lambda: "old", 0.001, stale=600, background=True)
     wait_until(lambda: local.get(SECRET) is None)
     assert local.get_or_compute(SECRET, fails, 1, stale=600, background=background) == "old"
     wait_until(lambda: "refresh failed" in log.text)

@@ -1,17 +1,15 @@
 """A refresh of a stale value sees its caller's tenant, shares no session and leaks no connection."""
 
 import asyncio
-import contextvars
 import subprocess
 import sys
 import threading
-from dataclasses import dataclass
+from functools import partial
 
 import flask
 import pytest
 import sqlalchemy
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 
 import shmcache
@@ -21,7 +19,6 @@ from shmcache.errors import DataError
 STALE = {"ttl": 10, "stale": 10_000}
 ONE = sqlalchemy.text("select 1")
 TENANT = threading.local()
-SESSION = contextvars.ContextVar("session")
 
 
 @pytest.fixture
@@ -70,7 +67,9 @@ def tenant():
     return getattr(TENANT, "name", "default")
 
 
-@pytest.mark.parametrize(("background", "expected"), [(False, "inline"), (None, "background")])
+@pytest.mark.parametrize(
+    ("background", "expected"), [(False, "inline"), (None, "inline"), (True, "background")]
+)
 def test_the_option_says_where_a_refresh_runs(cache, cached, background, expected):
     assert refreshed(cache, cached(place, background=background)) == expected
     assert cache.stats()["loads"] == 2
@@ -101,44 +100,6 @@ def test_a_load_that_reaches_a_thread_local_keeps_its_tenant(cache, cached, back
     assert refreshed(cache, cached(lambda: tenant(), background=background)) == expected
 
 
-@pytest.mark.parametrize("way", ["session", "scoped", "variable"])
-def test_a_sqlalchemy_session_stays_with_its_caller(cache, cached, way):
-    session = orm.scoped_session(orm.sessionmaker()) if way == "scoped" else orm.Session()
-    context = contextvars.copy_context()
-    if way == "variable":
-        context.run(SESSION.set, session)
-    call = cached(place if way == "variable" else lambda: session.info.get("place", place()))
-    assert context.run(refreshed, cache, call) == "inline"
-
-
-@dataclass(slots=True)
-class Service:
-    inner: object
-
-    def load(self):
-        return place()
-
-
-@pytest.mark.parametrize(("kind", "expected"), [(orm.Session, "inline"), (int, "background")])
-def test_a_session_inside_a_service_stays_with_its_caller(cache, cached, kind, expected):
-    service = Service({"repository": Service([kind()])})
-    assert refreshed(cache, cached(lambda: service.load())) == expected
-
-
-@dataclass
-class Page:
-    def __call__(self):
-        return tenant()
-
-
-@pytest.mark.parametrize("page", [Page(), Page, tenant], ids=["object", "class", "function"])
-def test_the_code_of_an_argument_keeps_its_tenant(cache, page):
-    TENANT.name, past_ms = "acme", cache._state.now_ms() - 3_600_000
-    cache._state.now_ms = lambda: past_ms
-    render = cache.memoize(lambda one: one()() if isinstance(one, type) else one(), **STALE)
-    assert refreshed(cache, lambda: render(page)) == "acme"
-
-
 def test_a_session_of_each_task_leaks_no_connection(tmp_path, prefix):
     engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db")
     session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
@@ -161,7 +122,7 @@ def test_flask_sqlalchemy_leaks_no_connection_and_shares_no_session(cache, cache
     app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/db"
     db = SQLAlchemy(app)
 
-    @cached
+    @partial(cached, background=True)
     def load():
         session = flask.current_app.extensions["sqlalchemy"].session
         session.execute(ONE)
@@ -180,18 +141,12 @@ def test_flask_sqlalchemy_leaks_no_connection_and_shares_no_session(cache, cache
         db.engine.dispose()
 
 
-def test_an_object_in_flasks_g_stays_with_its_request(cache, cached):
-    with flask.Flask(__name__).app_context():
-        flask.g.connection = object()
-        assert refreshed(cache, cached(place)) == "inline"
-
-
 DJANGO = """
-import asyncio, sys, threading, time, asgiref, django, shmcache
-from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
+import asyncio, sys, time, django, shmcache
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.conf import settings
 from django.core.cache import caches
-from django.db import connections, router
+from django.db import connections
 from django.utils import timezone, translation
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
@@ -205,40 +160,27 @@ def load():
     locale = translation.get_language(), timezone.get_current_timezone_name()
     seen.append((locale, connections["default"], caches["default"]))
 
-def check(is_inline):
+def check():
     (_, first, backend), (locale, second, other) = seen
     assert locale == ("de", "Asia/Tokyo"), locale
     assert first.connection is not None
-    assert second is first if is_inline else second.connection is None and other is not backend
+    assert second.connection is None and other is not backend
     seen.clear()
 
 with shmcache.Cache("memory://") as cache:
     for _ in range(2):
-        cache.get_or_compute("wsgi", load, ttl=0.001, stale=600)
+        cache.get_or_compute("wsgi", load, ttl=0.001, stale=600, background=True)
         time.sleep(0.01)
-check(False)
+check()
 
 async def request(key):
     async with ThreadSensitiveContext(), shmcache.aio.Cache("memory://") as cache:
         for _ in range(2):
-            await cache.get_or_compute(key, lambda: sync_to_async(load)(), ttl=0.001, stale=600)
+            await cache.get_or_compute(key, lambda: sync_to_async(load)(), 0.001, stale=600, background=True)
             await asyncio.sleep(0.01)
 
 asyncio.run(request("asgi"))
-check(False)
-async_to_sync(request)("bridged")
-check(True)
-
-class Router:
-    def db_for_read(self, model):
-        return tenant.database
-
-tenant, router.routers = threading.local(), [Router()]
-asyncio.run(request("routed"))
-check(True)
-router.routers, asgiref.__version__ = [], "3.8.1"
-asyncio.run(request("old"))
-check(True)
+check()
 """
 
 

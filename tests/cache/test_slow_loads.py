@@ -94,17 +94,18 @@ async def load_async():
 
 async def main(key):
     cache = shmcache.aio.Cache(url, prefix=prefix)
-    assert await cache.get_or_compute(key, load_async, 600, stale=600) == "old"
+    assert await cache.get_or_compute(key, load_async, 600, stale=600, background=True) == "old"
     if key == "aclose":
         await cache.close()
 
 asyncio.run(main("run"))
 asyncio.run(main("aclose"))
 with shmcache.Cache(url, prefix=prefix) as cache:
-    assert cache.get_or_compute("close", load, 600, stale=600) == "old"
+    assert cache.get_or_compute("close", load, 600, stale=600, background=True) == "old"
 cache = shmcache.Cache(url, prefix=prefix)
-assert cache.get_or_compute("hangs", lambda: time.sleep(1000), 600, stale=600, load_timeout=0.1) == "old"
-assert cache.get_or_compute("exit", load, 600, stale=600) == "old"
+how = dict(stale=600, background=True, load_timeout=0.1)
+assert cache.get_or_compute("hangs", lambda: time.sleep(1000), 600, **how) == "old"
+assert cache.get_or_compute("exit", load, 600, stale=600, background=True) == "old"
 """
 
 
@@ -113,7 +114,9 @@ assert cache.get_or_compute("exit", load, 600, stale=600) == "old"
 @pytest.mark.needs_server
 def test_a_short_script_finishes_its_refreshes(local, instance, prefix, way):
     keys = ["run", "aclose", "close", "exit", "hangs"]
-    local.get_or_compute_many(keys, lambda keys: dict.fromkeys(keys, "old"), ttl=0.001, stale=600)
+    local.get_or_compute_many(
+        keys, lambda keys: dict.fromkeys(keys, "old"), ttl=0.001, stale=600, background=True
+    )
     subprocess.run([sys.executable, "-c", SCRIPT, getattr(instance, way), prefix], check=True, timeout=60)
     assert local.get_many(keys) == dict.fromkeys(keys[:-1], "new")
 

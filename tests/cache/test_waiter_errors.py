@@ -90,7 +90,7 @@ def fails_for_k(keys):
 
 def test_a_remembered_failure_has_the_original_class(make):
     first, other = make(), make()
-    first.get_or_compute("k", lambda: "old", 0.001, stale=600)
+    first.get_or_compute("k", lambda: "old", 0.001, stale=600, background=True)
     wait_until(lambda: first.get("k") is None)
 
     def fails():
@@ -98,7 +98,7 @@ def test_a_remembered_failure_has_the_original_class(make):
 
     def error_of_other():
         # A failed refresh is remembered for a second, and `stale=0` does not take the old value.
-        first.get_or_compute("k", fails, stale=600)
+        first.get_or_compute("k", fails, stale=600, background=True)
         with pytest.raises((HttpError, LoadFailed)) as raised:
             other.get_or_compute("k", fails)
         return isinstance(raised.value, LoadFailed) and raised.value

@@ -50,7 +50,7 @@ def test_a_clock_expires_the_values_of_one_cache():
 def test_a_clock_makes_values_stale():
     cache, results = shmcache.aio.Cache("memory://"), [3, 2, 1]
 
-    @cache.memoize(ttl=HOUR, stale=HOUR, key="k")
+    @cache.memoize(ttl=HOUR, stale=HOUR, background=True, key="k")
     async def function():
         return results.pop()
 
@@ -85,7 +85,7 @@ def test_a_clock_frees_a_lock_for_its_waiter(kind):
 
 def test_a_clock_ends_the_pause_after_a_failed_refresh():
     cache, results = shmcache.Cache("memory://"), [lambda: 2, lambda: 1 / 0, lambda: 1]
-    function = cache.memoize(ttl=10, stale=HOUR, key="k")(lambda: results.pop()())
+    function = cache.memoize(ttl=10, stale=HOUR, background=True, key="k")(lambda: results.pop()())
     for _ in range(3):
         assert function() == 1
         cache.close()
@@ -303,12 +303,12 @@ def test_they_move_the_clock(shmcache_cache, library, year):
         cache.set("before", 1, ttl=10**6)
         with travel(library, year) as shift:
             cache.set("k", 1, ttl=3600)
-            assert cache.get_or_compute("stale", lambda: 1, ttl=100, stale=7200) == 1
+            assert cache.get_or_compute("stale", lambda: 1, ttl=100, stale=7200, background=True) == 1
             assert cache.get("stale") == 1
             shift(3599)
             assert (cache.get("k"), cache.ttl("k"), cache.client.pttl("k")) == (1, 1, 1000)
             assert cache.get("stale") is None
-            assert cache.get_or_compute("stale", lambda: 2, 100, stale=7200) == 1
+            assert cache.get_or_compute("stale", lambda: 2, 100, stale=7200, background=True) == 1
             cache.close()
             shift(1)
             assert (cache.get("k"), cache.client.get("k")) == (None, None)

@@ -60,7 +60,7 @@ def use_descriptors():
 
 
 def use_lazy_imports():
-    """An edit behind a `lazy import` is a miss, and a second run of the same code is a hit."""
+    """An edit behind a `lazy import` is a miss."""
     forms = {
         "lazy from shop.rates import get": "get()",
         "lazy from shop.rates import VAT": "VAT[0]",
@@ -74,12 +74,12 @@ def use_lazy_imports():
         Path(folder, "shop/__init__.py").touch()
         for statement, expression in forms.items():
             Path(folder, "prices.py").write_text(f"{statement}\ndef price(): return {expression}")
-            for rate, hits in ((19, 0), (7, 0), (7, 1)):
+            for rate in (19, 7):
                 Path(folder, "shop/rates.py").write_text(f"VAT = [{rate}]\ndef get(): return {rate}")
                 for name in ("prices", "shop", "shop.rates"):
                     sys.modules.pop(name, None)
                 price = cache.memoize(__import__("prices").price)
-                assert (price(), price.cache_info().hits) == (rate, hits), statement
+                assert price() == price() == rate, statement
 
 
 if __name__ == "__main__":

@@ -26,7 +26,9 @@ import pandas as pd
 import shmcache
 from shmcache.errors import DataError
 
-LOADS = []
+LOG = types.ModuleType("log")
+"""The list of a module does not count in a fingerprint."""
+LOG.loads = []
 """Grows with each run of a generated function."""
 
 
@@ -252,7 +254,7 @@ def show(value):
 
 
 def observed(value):
-    LOADS.append(None)
+    LOG.loads.append(None)
     return show(value)
 
 
@@ -358,8 +360,8 @@ BY_VALUE = {
 
 
 def edited(cache, seed, source):
-    namespace = {"__name__": "edited", "LOADS": LOADS, "functools": functools, "memoize": cache.memoize}
-    exec(f"def load(result):\n LOADS.append(None)\n return result\n{source}", namespace)
+    namespace = {"__name__": "edited", "LOG": LOG, "functools": functools, "memoize": cache.memoize}
+    exec(f"def load(result):\n LOG.loads.append(None)\n return result\n{source}", namespace)
     return call(namespace["f"], seed)
 
 
@@ -429,11 +431,11 @@ def outcome(make, cache, side, kept):
     expected = make(Uncached(), side)()
     try:
         kept.append(memoized := make(cache, side))
-        before = len(LOADS)
+        before = len(LOG.loads)
         results = [memoized(), memoized()]
     except DataError:
         return "refused"
-    return "wrong" if results != [expected] * 2 else ["hit", "loaded", "uncached"][len(LOADS) - before]
+    return "wrong" if results != [expected] * 2 else ["hit", "loaded", "uncached"][len(LOG.loads) - before]
 
 
 def run_pairs(url, seeds, sides=(0, 1)):

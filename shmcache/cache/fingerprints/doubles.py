@@ -1,4 +1,4 @@
-"""Finds the test doubles of this process: mocks, and the patches of `unittest.mock` and pytest.
+"""Finds the running test, mocks, and the patches of `unittest.mock` and pytest.
 
 Neither library lists its active patches, so their patchers are found through the garbage collector.
 """
@@ -8,8 +8,8 @@ import os
 import sys
 import weakref
 from collections.abc import Iterator
-from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from types import FunctionType
+from typing import Any, Final
 
 _MOCK_MODULES: Final = ("unittest.mock", "mock.mock")
 _MONKEYPATCH_MODULE: Final = "_pytest.monkeypatch"
@@ -17,8 +17,7 @@ _CLASSES: Final = ("NonCallableMock", "_patch", "_patch_dict")
 _YOUNG_GENERATIONS: Final = (0, 1)
 _COUNTS_INSTANCES: Final = "t" not in sys.abiflags
 """In a free-threaded build, the reference count of a class leaves out its objects, even with the GIL on."""
-EVERYTHING: Final = object()
-"""The name of a patch that any code may notice."""
+_TEST_VARIABLE: Final = "PYTEST_CURRENT_TEST"
 
 
 def has_mock_library() -> bool:
@@ -30,6 +29,14 @@ def has_test_runner() -> bool:
     return _MONKEYPATCH_MODULE in sys.modules or bool(
         getattr(sys.modules.get("unittest.signals"), "_results", ())
     )
+
+
+def running_test() -> str:
+    """Empty between tests, and in the programs that a test starts."""
+    if _MONKEYPATCH_MODULE in sys.modules and (test := os.environ.get(_TEST_VARIABLE)):
+        return test.rpartition(" ")[0]
+    results = getattr(sys.modules.get("unittest.signals"), "_results", ())
+    return " ".join(str(result.testsRun) for result in list(results))
 
 
 def is_mock(value: object) -> bool:
@@ -122,57 +129,34 @@ class _Usage:
 may_have_doubles: Final = _Usage().is_used
 
 
-class Patch(NamedTuple):
-    name: object
-    """Of the attribute or the item."""
-    package: str
-    """The top-level package of the module or class that has the attribute."""
-    mark: object
-    """An object that only this activation of the patch has."""
-    mapping: object = None
-    """The dict that has the item."""
-
-
-def _package(target: Any) -> str:
-    if issubclass(type(target), ModuleType):
-        return str(vars(target).get("__name__")).partition(".")[0]
-    return str((target if issubclass(type(target), type) else type(target)).__module__).partition(".")[0]
-
-
 def _differ(one: object, other: object) -> bool:
     """A mapping may return a new str each time."""
     return one != other if type(one) is type(other) is str else one is not other
 
 
-def _dict_patches(patchers: list[Any]) -> Iterator[Patch]:
-    """A patcher keeps the original items after its end, so only a difference shows that it is active."""
-    environment: dict[str, str] | None = None
-    for patcher in patchers:
-        original, mapping = getattr(patcher, "_original", None), getattr(patcher, "in_dict", None)
-        if original is None or mapping is None or not hasattr(mapping, "get"):
-            continue
-        if mapping is os.environ:
-            environment = environment or os.environ.copy()
-            names = {name for name, _ in original.items() ^ environment.items()}
-            cleared = original.keys() - patcher.values.keys() if patcher.clear else set()
-            # A test may set a few of them again, and a fixture may remove a few after the patch has ended.
-            if 2 * len(cleared - environment.keys()) > len(cleared):
-                names = {EVERYTHING}
-        else:
-            names = {name for name in list(patcher.values) if _differ(mapping.get(name), original.get(name))}
-            names |= set(original).difference(mapping)
-        yield from (Patch(name, "", original, mapping) for name in names)
+def _is_active(patcher: Any) -> bool:
+    """`patch.dict` keeps the original items after its end, so only a difference shows that it is active."""
+    original, mapping = getattr(patcher, "_original", None), getattr(patcher, "in_dict", None)
+    if original is None or mapping is None or not hasattr(mapping, "get"):
+        return False
+    if patcher.clear and len(mapping) * 2 < len(original):
+        return True
+    # A patch without values only restores what its block changes.
+    # pytest changes its own variable in each phase of a test.
+    names = patcher.values or (() if patcher.clear else {*original, *mapping})
+    return any(_differ(mapping.get(name), original.get(name)) for name in names if name != _TEST_VARIABLE)
 
 
-def active_patches() -> Iterator[Patch]:
+def active_patches() -> Iterator[object]:
+    """For each, an object that only this activation of the patch has."""
     for module in _MOCK_MODULES:
-        for state in map(vars, _patchers(module, "_patch")):
-            if (mark := state.get("_exit_stack")) is not None:
-                yield Patch(state.get("attribute"), _package(state.get("target")), mark)
-        yield from _dict_patches(_patchers(module, "_patch_dict"))
+        yield from filter(None, (vars(one).get("_exit_stack") for one in _patchers(module, "_patch")))
+        yield from (one._original for one in _patchers(module, "_patch_dict") if _is_active(one))
     for patcher in _patchers(_MONKEYPATCH_MODULE, "MonkeyPatch"):
-        for entry in list(getattr(patcher, "_setattr", ())):
-            if (package := _package(entry[0])) != "_pytest":
-                yield Patch(entry[1], package, entry)
-        for entry in list(getattr(patcher, "_setitem", ())):
-            yield Patch(entry[1], "", entry, entry[0])
+        # pytest patches its own classes for the whole run.
+        yield from (one for one in getattr(patcher, "_setattr", ()) if not _is_of_pytest(one[0]))
+        yield from getattr(patcher, "_setitem", ())
+
+
+def _is_of_pytest(target: object) -> bool:
+    return issubclass(type(target), type) and str(target.__module__).startswith("_pytest")

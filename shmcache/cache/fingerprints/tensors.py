@@ -3,6 +3,8 @@
 import sys
 from typing import Any
 
+from ...errors import DataError
+
 
 def is_tensor(kind: type) -> bool:
     return any(base.__name__ == "Tensor" and base.__module__ == "torch" for base in kind.__mro__)
@@ -10,6 +12,11 @@ def is_tensor(kind: type) -> bool:
 
 def tensor_state(tensor: Any) -> object:
     """What the tensor's pickle holds, with its class and gradient. None for a tensor without data."""
+    if tensor.requires_grad:
+        raise DataError(
+            "a tensor with requires_grad cannot be memoized, because a hit has no autograd graph: "
+            "pass tensor.detach()"
+        )
     if tensor.is_meta:
         return None
     torch, compact = sys.modules["torch"], tensor

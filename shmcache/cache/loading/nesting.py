@@ -23,6 +23,7 @@ class Load:
     fingerprint: bytes | None
     names: set[bytes]
     runner: Runner
+    function: object
 
 
 enclosing: ContextVar[tuple[Load, ...]] = ContextVar("shmcache loading", default=())
@@ -35,6 +36,10 @@ running_loads: set[Load] = set()
 forks.after_fork(lambda: enclosing.set(()))
 forks.after_fork(asking_tasks.clear)
 forks.after_fork(running_loads.clear)
+
+
+def is_loading(function: object) -> bool:
+    return any(load.function is function for load in running_loads.copy())
 
 
 def blocks_a_load() -> bool:

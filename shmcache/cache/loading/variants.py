@@ -35,8 +35,11 @@ async def variant_key(store: Store, key: str, rival_stamp: int) -> str | None:
     except (ShmcacheError, *UNREACHED):
         # The load reports the failure, as `when_down` says.
         return None
-    if last in (None, replaced):
-        return None
+    return None if last in (None, replaced) else variant_name(store, key, rival_stamp)
+
+
+def variant_name(store: Store, key: str, rival_stamp: int) -> str:
+    caller = digest(repr((key, store.fingerprint)))
     return f"{key[:_KEPT_CHARACTERS]}~{digest(f'{caller} {rival_stamp}')}"
 
 

@@ -119,11 +119,10 @@ fn check(envelope: &[u8]) -> [u8; 2] {
     ((sum >> 16) as u16 ^ sum as u16).to_le_bytes()
 }
 
-/// Whether a reader may use a value. A reader without a fingerprint matches all values. A value without one matches all
-/// readers, except in a cache that `needs_fingerprints`: its `release=` refuses a value whose release is unknown.
+/// Whether a reader may use a value. A reader without a fingerprint matches all values.
 #[inline]
-pub fn matches(stored: Option<&Fingerprint>, expected: Option<&Fingerprint>, needs_fingerprints: bool) -> bool {
-    expected.is_none_or(|expected| stored.map_or(!needs_fingerprints, |stored| stored == expected))
+pub fn matches(stored: Option<&Fingerprint>, expected: Option<&Fingerprint>) -> bool {
+    expected.is_none() || stored == expected
 }
 
 impl<'a> Envelope<'a> {

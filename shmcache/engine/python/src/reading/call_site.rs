@@ -5,7 +5,10 @@ use super::key_plan::{append_located, text_of, Name, PyKeyPlan};
 use pyo3::gc::{PyTraverseError, PyVisit};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBytes, PyDict, PyList, PySet, PyTuple, PyType};
+
+static CELL: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 
 /// A call that is no plain hit.
 #[pyclass(name = "Miss", module = "shmcache._engine", frozen, get_all)]
@@ -23,22 +26,62 @@ pub struct PyCallSite {
     row: Py<PyAny>,
     /// MISSING and UNSURE.
     markers: [Py<PyAny>; 2],
-    /// A `Watch` of the variables that the fingerprint depends on, and what stands for a variable without a value.
-    watch: Option<(Py<PyAny>, Py<PyAny>)>,
+    /// Those of the `Watch` of the variables that the fingerprint depends on.
+    bindings: Py<PyList>,
     /// Returns true if the locator is outdated for another reason.
     probe: Option<Py<PyAny>>,
 }
 
-/// Whether each variable of a `Watch` still has its object.
+/// Visits the objects that a holder refers to, until `visit` returns false. Returns whether it never did.
+fn each_content<'py>(holder: &Bound<'py, PyAny>, mut visit: impl FnMut(Bound<'py, PyAny>) -> bool) -> PyResult<bool> {
+    let py = holder.py();
+    if let Ok(list) = holder.cast_exact::<PyList>() {
+        Ok(list.iter().all(visit))
+    } else if let Ok(dict) = holder.cast_exact::<PyDict>() {
+        Ok(dict.iter().all(|(key, value)| visit(key) && visit(value)))
+    } else if let Ok(set) = holder.cast_exact::<PySet>() {
+        Ok(set.iter().all(visit))
+    } else if holder.get_type().is(CELL.import(py, "types", "CellType")?) {
+        // An empty cell raises an error.
+        Ok(holder.getattr(intern!(py, "cell_contents")).map_or(true, visit))
+    } else {
+        let attributes = holder.getattr(intern!(py, "__dict__"))?;
+        Ok(attributes
+            .cast::<PyDict>()?
+            .iter()
+            .all(|(key, value)| visit(key) && visit(value)))
+    }
+}
+
 #[pyfunction]
-fn are_bound(bindings: &Bound<PyList>, absent: &Bound<PyAny>) -> PyResult<bool> {
+fn contents_of<'py>(holder: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyTuple>> {
+    let mut contents = Vec::new();
+    each_content(holder, |one| {
+        contents.push(one);
+        true
+    })?;
+    PyTuple::new(holder.py(), contents)
+}
+
+/// The forms of a binding are described in `cache/fingerprints/watches.py`.
+#[pyfunction]
+fn are_bound(bindings: &Bound<PyList>) -> PyResult<bool> {
     for binding in bindings.iter() {
-        let (variables, name, old): (Bound<PyAny>, Bound<PyAny>, Bound<PyAny>) = binding.extract()?;
-        let present = match variables.cast_exact::<PyDict>() {
-            Ok(variables) => variables.get_item(&name)?.unwrap_or_else(|| absent.clone()),
-            Err(_) => variables.call_method1(intern!(name.py(), "get"), (&name, absent))?,
+        let binding = binding.cast_exact::<PyTuple>()?;
+        let (holder, second) = (binding.get_borrowed_item(0)?, binding.get_borrowed_item(1)?);
+        let is_same = if binding.len() == 4 {
+            let (old, absent) = (binding.get_borrowed_item(2)?, binding.get_borrowed_item(3)?);
+            match holder.cast_exact::<PyDict>() {
+                Ok(variables) => variables.get_item(second)?.as_ref().unwrap_or(&absent).is(old),
+                Err(_) => holder.call_method1(intern!(holder.py(), "get"), (second, absent))?.is(old),
+            }
+        } else if let Ok(contents) = second.cast_exact::<PyTuple>() {
+            let mut rest = contents.iter_borrowed();
+            each_content(&holder, |one| rest.next().is_some_and(|old| old.is(&one)))? && rest.next().is_none()
+        } else {
+            holder.len()? == second.extract::<usize>()?
         };
-        if !present.is(&old) {
+        if !is_same {
             return Ok(false);
         }
     }
@@ -48,27 +91,19 @@ fn are_bound(bindings: &Bound<PyList>, absent: &Bound<PyAny>) -> PyResult<bool> 
 #[pymethods]
 impl PyCallSite {
     #[new]
-    fn new(
-        locate: Py<PyAny>,
-        row: Py<PyAny>,
-        markers: [Py<PyAny>; 2],
-        watch: Option<(Py<PyAny>, Py<PyAny>)>,
-        probe: Option<Py<PyAny>>,
-    ) -> Self {
+    fn new(locate: Py<PyAny>, row: Py<PyAny>, markers: [Py<PyAny>; 2], bindings: Py<PyList>, probe: Option<Py<PyAny>>) -> Self {
         PyCallSite {
             locate,
             row,
             markers,
-            watch,
+            bindings,
             probe,
         }
     }
 
     #[inline]
     fn is_outdated(&self, py: Python) -> PyResult<bool> {
-        if let Some((watch, absent)) = &self.watch
-            && !are_bound(watch.bind(py).getattr(intern!(py, "bindings"))?.cast()?, absent.bind(py))?
-        {
+        if !are_bound(self.bindings.bind(py))? {
             return Ok(true);
         }
         self.probe
@@ -110,11 +145,12 @@ impl PyCallSite {
 
     fn __traverse__(&self, visit: PyVisit) -> Result<(), PyTraverseError> {
         visit.call(&self.locate)?;
-        visit.call(self.watch.as_ref().map(|(watch, _)| watch))
+        visit.call(&self.bindings)?;
+        visit.call(self.probe.as_ref())
     }
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     classes!(module, PyKeyPlan, PyCallSite, PyMiss)?;
-    functions!(module, are_bound)
+    functions!(module, are_bound, contents_of)
 }

@@ -36,8 +36,6 @@ struct Cache {
     unpack: Py<PyValueUnpacker>,
     missing: Py<PyAny>,
     unsure: Py<PyAny>,
-    /// A value without a fingerprint matches no reader that has one.
-    needs_fingerprints: bool,
     hits: AtomicU64,
     draws: Draws,
 }
@@ -190,7 +188,7 @@ impl PyFetcher {
 
     #[inline(always)]
     fn accepts(&self, reader: &PyReader, envelope: &Envelope, expected: Option<&Fingerprint>, suspect: Suspect) -> bool {
-        envelope::matches(envelope.fingerprint, expected, self.cache.needs_fingerprints) && is_current(reader, envelope, suspect) == Ok(true)
+        envelope::matches(envelope.fingerprint, expected) && is_current(reader, envelope, suspect) == Ok(true)
     }
 
     /// None: it is not a plain hit or miss.
@@ -373,14 +371,12 @@ impl PyFetcher {
 #[pymethods]
 impl PyFetcher {
     #[new]
-    #[pyo3(signature = (prefix, unpack, missing, unsure, needs_fingerprints = false))]
-    fn new(prefix: Vec<u8>, unpack: Py<PyValueUnpacker>, missing: Py<PyAny>, unsure: Py<PyAny>, needs_fingerprints: bool) -> PyFetcher {
+    fn new(prefix: Vec<u8>, unpack: Py<PyValueUnpacker>, missing: Py<PyAny>, unsure: Py<PyAny>) -> PyFetcher {
         let cache = Cache {
             prefix,
             unpack,
             missing,
             unsure,
-            needs_fingerprints,
             hits: AtomicU64::new(0),
             draws: Draws::default(),
         };

@@ -29,7 +29,6 @@ pub struct PyNearTable {
     /// No Python code runs while it is locked, so a fork never finds it locked.
     table: Mutex<Table>,
     unsure: Py<PyAny>,
-    needs_fingerprints: bool,
 }
 
 fn micros(seconds: f64) -> u64 {
@@ -53,7 +52,7 @@ impl PyNearTable {
         };
         let table = &mut *self.table();
         let entry = table.entries.get_mut(name)?;
-        let matches = envelope::matches(entry.fingerprint.as_ref(), expected, self.needs_fingerprints);
+        let matches = envelope::matches(entry.fingerprint.as_ref(), expected);
         if boot_us() >= entry.until_us.min(table.trusted_until_us) || !matches {
             return None;
         }
@@ -83,9 +82,9 @@ impl PyNearTable {
 #[pymethods]
 impl PyNearTable {
     #[new]
-    fn new(unsure: Py<PyAny>, needs_fingerprints: bool) -> PyNearTable {
+    fn new(unsure: Py<PyAny>) -> PyNearTable {
         let table = Mutex::default();
-        PyNearTable { table, unsure, needs_fingerprints }
+        PyNearTable { table, unsure }
     }
 
     #[pyo3(signature = (key, _load = None, /))]

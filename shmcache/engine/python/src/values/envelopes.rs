@@ -56,11 +56,6 @@ pub fn write_envelope(
     envelope.write().ok_or_else(too_long)
 }
 
-#[pyfunction]
-fn matches_fingerprint(stored: Option<Fingerprint>, expected: Option<Fingerprint>, needs_fingerprints: bool) -> bool {
-    envelope::matches(stored.as_ref(), expected.as_ref(), needs_fingerprints)
-}
-
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("VALUE_BYTES", envelope::BYTES)?;
     module.add("VALUE_TEXT", envelope::TEXT)?;
@@ -70,5 +65,5 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("VALUE_PICKLE", envelope::PICKLE)?;
     module.add("MAX_ENVELOPE_BYTES", envelope::BYTES_MAX)?;
     module.add("MAX_DIMENSIONS", envelope::DIMENSIONS_MAX)?;
-    functions!(module, matches_fingerprint, plain_value, read_envelope, write_envelope)
+    functions!(module, plain_value, read_envelope, write_envelope)
 }
