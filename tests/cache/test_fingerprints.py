@@ -141,6 +141,25 @@ def test_objects_that_are_equal_at_first_may_diverge(local):
     assert [read(1) for read in readers] == [1, 2]
 
 
+def test_a_variable_that_changes_just_after_the_fetch_stores_nothing_for_its_old_value(local):
+    settings = {"rate": 1}
+    rate = local.memoize(lambda number: settings["rate"], key="rate:{number}")
+    rate(0)
+    memo = rate.key.__self__
+    miss = memo.miss
+
+    def overtaken(*arguments):
+        del memo.miss
+        settings["rate"] = 2
+        rate(0)
+        return miss(*arguments)
+
+    memo.miss = overtaken
+    assert rate(1) == 2
+    settings["rate"] = 1
+    assert rate(1) == 1
+
+
 def test_a_function_may_count_its_calls_and_be_decorated_again(make):
     log, counts = [], {"calls": 0}
 
