@@ -183,3 +183,31 @@ print(doubled(Score(1)), doubled.cache_info().hits)
 """)
     lines = output(sys.executable, tmp_path / "main.py", instance.url, prefix)
     assert lines == ["[Score(value=2), Score(value=4), Score(value=4)]", "Score(value=2) 1"]
+
+
+@pytest.mark.slow
+@pytest.mark.needs_server
+def test_a_later_run_gets_a_pool_worker_s_generic_model(instance, prefix, tmp_path):
+    (tmp_path / "main.py").write_text("""
+import sys, pydantic, shmcache
+cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], pickle="secret", when_down="raise", timeout=30)
+
+class Page[T](pydantic.BaseModel):
+    rows: list[T]
+
+@cache.memoize
+def page():
+    return Page[int](rows=[1])
+
+def work():
+    page()
+
+if __name__ == "__main__" and sys.argv[3:]:
+    import multiprocessing
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        pool.apply(work)
+elif __name__ == "__main__":
+    print(repr(page()), page.cache_info().hits)
+""")
+    command = sys.executable, tmp_path / "main.py", instance.url, prefix
+    assert output(*command, "pool") + output(*command) == ["Page[int](rows=[1]) 1"]

@@ -2,6 +2,7 @@
 
 import hmac
 import pickle
+import sys
 from collections.abc import Iterable
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -9,11 +10,15 @@ from typing import Any, Final
 from ..._engine import ValueFile, is_interrupt, join_buffers
 from ...errors import DataError
 from ...limits import CACHE_CHECKED_TYPES_MAX, PICKLE_KEYED_HMACS_MAX
-from .reducers import dump_plain
+from .reducers import GenericsPickler, dump_plain
 
 BLANK_SEAL: Final = bytes(32)
 _PIECE_BYTES: Final = 64 << 10
 _readable: set[tuple[type, type]] = set()
+
+# The pickles of spawned workers have this name for the script. Importing multiprocessing does the same.
+if "__main__" in sys.modules:
+    sys.modules.setdefault("__mp_main__", sys.modules["__main__"])
 
 
 class Unreadable(DataError):
@@ -26,7 +31,11 @@ class _Parts(list[Any]):
 
 def dump(value: object) -> list[Any]:
     """A pickle in parts. Large buffers are not copied."""
-    dump_plain(value, parts := _Parts())
+    try:
+        dump_plain(value, parts := _Parts())
+    except pickle.PicklingError:
+        # Only now, because that pickler calls Python for every object.
+        dump_plain(value, parts := _Parts(), GenericsPickler)
     return parts if len(parts) == 1 else [pickle.PickleBuffer(part).raw() for part in parts]
 
 

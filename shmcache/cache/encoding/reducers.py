@@ -7,6 +7,7 @@ import copyreg
 import sys
 from collections.abc import Callable
 from importlib.util import find_spec
+from operator import getitem
 from pickle import PickleBuffer, Pickler
 from typing import Any, Final
 
@@ -54,9 +55,21 @@ def _plain_array(array: Any) -> Any:
     return (array.copy("K") if is_borrowed else array).__reduce_ex__(5)
 
 
-def dump_plain(value: object, file: Any) -> None:
+class GenericsPickler(Pickler):
+    """It also finds a generic Pydantic model such as `Page[Item]`, which no module has under its name."""
+
+    def reducer_override(self, value: Any) -> Any:
+        generic = vars(value).get("__pydantic_generic_metadata__") if isinstance(value, type) else None
+        return (
+            (getitem, (generic["origin"], generic["args"]))
+            if generic and generic["origin"]
+            else NotImplemented
+        )
+
+
+def dump_plain(value: object, file: Any, kind: type[Pickler] = Pickler) -> None:
     """As `pickle.dump`, but the arrays of a read-only view are writable when they are loaded."""
-    pickler = Pickler(file, 5)
+    pickler = kind(file, 5)
     if array_type := getattr(sys.modules.get("numpy"), "ndarray", None):
         pickler.dispatch_table = {array_type: _plain_array, **copyreg.dispatch_table}
     pickler.dump(value)
