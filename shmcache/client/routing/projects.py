@@ -107,7 +107,7 @@ def _top_names(distribution: Path) -> set[str]:
 
 @functools.cache
 def _recorded_in(directory: Path) -> set[str]:
-    """The packages that `pip install --target` has put there."""
+    """The packages that pip has installed in this target directory."""
     return {name for one in directory.glob("*.dist-info") for name in _top_names(one)}
 
 
