@@ -103,9 +103,10 @@ class Signature:
         signature, namespace, layers = _signature(function), globals_of(function), layers_of(function)
         parameters = list(signature.parameters.values())
         positional = [one.name for one in parameters if one.kind < one.VAR_POSITIONAL]
-        variables = layers[-1].__code__.co_freevars if type(layers[-1]) is FunctionType else ()
+        variables: tuple[str, ...] = ()
         if type(layers[-1]) is FunctionType:
-            variables += (*namespace, *(path[0] for path in facts_of(layers[-1].__code__).paths))
+            code = layers[-1].__code__
+            variables = *code.co_freevars, *namespace, *(path[0] for path in facts_of(code).paths)
         ignored = frozenset(_ignored(item, signature, variables) for item in listed(ignore, "ignore"))
         first = next(iter(signature.parameters), "")
         if key is None and (inspect.ismethod(function) or (first in _SELF and first not in ignored)):

@@ -25,6 +25,8 @@ _GENERATION_BYTES: Final = 8
 LENGTHS: Final = {TAG: _GENERATION_BYTES, LOCK: 24}
 """Of their values."""
 _HOLDER_START: Final = b"10c4ed"
+_LOCK_STAMP: Final = 2**64 - 1
+"""One of the stamps that a write with NX can get (`engine/shm/src/clock.rs`)."""
 
 
 def new_generation() -> bytes:
@@ -46,8 +48,8 @@ def new_lock_holder() -> bytes:
 
 
 def needs_stamp(name: bytes, data: object) -> bool:
-    """Whether the value is a lock's token if it has a lock's stamp, as the largest one is."""
-    return type(data) is bytes and _engine.is_lock(name, data, 2**64 - 1)
+    """Whether the value has the form of a lock's token, so that its stamp may decide."""
+    return type(data) is bytes and _engine.is_lock(name, data, _LOCK_STAMP)
 
 
 def is_spared(name: bytes, key: bytes, data: bytes, stamp: int, clears: bool) -> bool:

@@ -27,7 +27,7 @@ _IN_HOME: Final = ("pyproject.toml", "Procfile")
 _SPARE_LINKS: Final = ("previous", "release", "next")
 """Deployment tools keep them beside `current`, for the release before and after it."""
 _REPOSITORIES: Final = (".git", ".hg")
-_SITES: Final = ("site-packages", "dist-packages")
+SITES: Final = ("site-packages", "dist-packages")
 _STANDARD_LIBRARY: Final = Path(os.__file__).parent
 _application: ContextVar[Namespace | None] = ContextVar("application", default=None)
 
@@ -87,7 +87,7 @@ def _installed_as(file: str) -> Path | None:
     """The package, module or program of a Python environment that this file is part of."""
     path = Path(file)
     for part in (path, *path.parents):
-        if part.parent.name in _SITES or part.name in _recorded_in(part.parent):
+        if part.parent.name in SITES or part.name in _recorded_in(part.parent):
             return part
     is_program = path.parent.name == "bin" and _has(path.parent.parent, f"lib/{_STANDARD_LIBRARY.name}")
     return path if is_program else None
@@ -159,7 +159,7 @@ def _project_of_installed(part: Path) -> str:
 def _project_at(directory: Path, package_depth: int = 0) -> str:
     root = _root_at(directory, package_depth)
     # The scripts of a checkout share with the package that this environment has installed from it.
-    for site in (Path(entry) for entry in sys.path if os.path.basename(entry) in _SITES):
+    for site in (Path(entry) for entry in sys.path if os.path.basename(entry) in SITES):
         for name, source in _built_here(site).items():
             if source == str(root) and name.isidentifier() and _has(site / name, "__init__.py"):
                 return _project_of_installed(site / name)
