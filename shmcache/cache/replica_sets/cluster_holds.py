@@ -81,8 +81,8 @@ class PermitRenewal(Renewal):
             return True
         if not self._is_released and not self._confirm(results[0], self._sent_at):
             self._state.renewals.remove(self)
-        elif self._is_released and results[0][0] == LOAD:
-            # It may have arrived after the release.
+        elif self._is_released and results[0][0] == LOAD and results[0][1] != self._confirmed[0]:
+            # Only a new token can be from after the release, which this LEAVE must not overtake.
             self._state.renewals.withdraw([self._leave])
         return False
 
