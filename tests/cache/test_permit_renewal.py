@@ -10,10 +10,13 @@ from shmcache.cache.loading.leases import LOAD
 from shmcache.cache.replica_sets.cluster_holds import PermitRenewal
 
 
-@pytest.mark.parametrize(("answered_during", "withdrawals"), [("LEASE", 0), ("LEAVE", 1)])
+@pytest.mark.parametrize(
+    ("answered_during", "token", "withdrawals"), [("LEASE", 1, 0), ("LEAVE", 1, 0), ("LEAVE", 2, 1)]
+)
 def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_permit(
-    answered_during: str, withdrawals: int
+    answered_during: str, token: int, withdrawals: int
 ) -> None:
+    """A renewal with the old token came before the release, whose LEAVE a second one could overtake."""
     withdrawn: list[object] = []
     client = SimpleNamespace(_standalone=None, _route=SimpleNamespace(is_replicated=True))
     state: Any = SimpleNamespace(client=client, renewals=SimpleNamespace(withdraw=withdrawn.append))
@@ -21,7 +24,7 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
 
     async def call(command: str, *_: object) -> list[object]:
         if command == answered_during:
-            renewal.note([[LOAD, 1]])
+            renewal.note([[LOAD, token]])
         return [None] if withdrawn else [LOAD, 1]
 
     driver: Any = SimpleNamespace(call=call, client=client)

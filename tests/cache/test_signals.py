@@ -114,15 +114,3 @@ def test_an_interrupted_block_frees_a_lock_of_the_client(instance, prefix, monke
         with pytest.raises(KeyboardInterrupt), lock:
             pass
         assert not lock.locked()
-
-
-def test_a_renewal_from_just_before_the_release_withdraws_nothing(local, monkeypatch):
-    """Its LEAVE could overtake that of the release, which would then report a lost permit."""
-    withdrawn = []
-    monkeypatch.setattr(local._state.renewals, "withdraw", withdrawn.append)
-    with local.semaphore("s", 1) as semaphore:
-        renewal, token = semaphore._holds[0].renewal, semaphore._holds[0].token
-    renewal.note([["LOAD", token]])
-    assert not withdrawn
-    renewal.note([["LOAD", token + 1]])
-    assert len(withdrawn) == 1
