@@ -253,3 +253,10 @@ def test_a_subclass_of_str_may_contain_a_placeholder(local, caplog):
 
     assert length(Title("wait...")) == 7 and "hides the value" not in caplog.text
     assert local.get_or_compute_many([Title("a***")], lambda titles: [1], key="stars:{}") == {"a***": 1}
+
+
+def test_an_int_may_have_more_digits_than_python_prints(local):
+    last = local.memoize(lambda number, rows=(): (number + sum(rows)) % 10)
+    huge = 10**5000
+    calls = [(huge,), (huge + 1,), (2, [huge]), (2, [huge + 1])]
+    assert [last(*call) for call in calls * 2] == [0, 1, 2, 3] * 2 and last.cache_info().hits == 4

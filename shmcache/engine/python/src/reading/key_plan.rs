@@ -1,6 +1,7 @@
 //! `KeyPlan`: the key and the fingerprint of a memoized call (`cache/locators.py`). It spells simple values itself, and calls
 //! Python for the others.
 
+use pyo3::exceptions::PyValueError;
 use pyo3::gc::{PyTraverseError, PyVisit};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyInt, PyString, PyTuple, PyType};
@@ -255,7 +256,11 @@ impl PyKeyPlan {
                 if !self.is_simple(value)? && !is_spelled.call1((value,))?.is_truthy()? {
                     return Ok(false);
                 }
-                append_text(value.repr()?.as_any(), key)?;
+                match value.repr() {
+                    // Python limits the number of decimal digits.
+                    Err(error) if error.is_instance_of::<PyValueError>(value.py()) => return Ok(false),
+                    text => append_text(text?.as_any(), key)?,
+                }
             }
         }
         key.extend_from_slice_copy(if values.len() == 1 { b",)" } else { b")" });
