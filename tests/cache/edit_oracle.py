@@ -32,7 +32,8 @@ VALUE = "def value(x):\n    return $\n"
 METHOD = "    def value(self):\n        return $\n"
 FILES = {
     "helper": VALUE,
-    "local_import": VALUE,
+    "local_import": "UNUSED = str(0)\nNUMBER = $\n" + VALUE.replace("$", "NUMBER"),
+    "annotation": "class Row:\n    rate = $\nclass Page:\n    row: Row\n",
     "import_module": VALUE,
     "registry": "from base import HANDLERS\n" + VALUE + "HANDLERS['plugin'] = value\n",
     "singledispatch": "from base import render\n@render.register(int)\n" + VALUE,
@@ -44,8 +45,10 @@ FILES = {
 """By path, the source of the module `of_<path>`, with `$` for the value."""
 LAZY = ("local_import", "import_module")
 INPUTS = ("environ_constant", "environ", "closure_constant", "connection")
+UNSHARED = ("connection", "lazy_constant")
+"""A new process misses for them."""
 MUTABLE = ("script_list", "script_dict", "script_object", "default_key", "closure_dict", "environ")
-PATHS = tuple(dict.fromkeys((*FILES, *INPUTS, *MUTABLE)))
+PATHS = tuple(dict.fromkeys((*FILES, *INPUTS, *MUTABLE, *UNSHARED)))
 EDITS = (
     *[("restart", paths) for paths in (*zip(FILES), INPUTS)],
     *[("in place", (path,)) for path in MUTABLE],
@@ -67,7 +70,7 @@ class Base:
     def total(self): return self.value()
 """
 LIBRARY = """
-import importlib, os, sys, shmcache, base, chain0, of_class_attribute, of_distribution
+import importlib, os, sys, shmcache, base, chain0, of_annotation, of_class_attribute, of_distribution
 cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2])
 VAT = int(os.environ["VAT"])
 @cache.memoize
@@ -93,6 +96,12 @@ def distribution(x): return x, of_distribution.value(x)
 @cache.memoize
 def environ_constant(x): return x, VAT
 @cache.memoize
+def lazy_constant(x):
+    import lazy_settings
+    return x, lazy_settings.VAT
+@cache.memoize
+def annotation(x): return x, of_annotation.Page.__annotations__["row"].rate
+@cache.memoize
 def environ(x): return x, int(os.environ["RATE"])
 def closures(number, table, database):
     @cache.memoize
@@ -105,7 +114,8 @@ def closures(number, table, database):
 """
 SCRIPT = """
 import dataclasses, importlib, json, os, sqlite3, sys, of_subclass
-import of_class_attribute, of_distribution, of_helper, of_ignored_argument, of_registry, of_singledispatch
+import of_annotation, of_class_attribute
+import of_distribution, of_helper, of_ignored_argument, of_registry, of_singledispatch
 @dataclasses.dataclass
 class Options: rate: int
 ITEMS, TABLE, RATES, OPTIONS, captured = [0], {"rate": 0}, {"EUR": 0}, Options(0), {"rate": 0}
@@ -160,6 +170,7 @@ class Project:
         self.process, self.arguments, self.values = None, [0], {}
         self.code.mkdir()
         sources = {"base": BASE, "library": LIBRARY, "main": SCRIPT}
+        sources["lazy_settings"] = "import os\nVAT = int(os.environ['VAT'])\n"
         chain = [*(f"chain{depth}" for depth in range(chance.randint(1, 3))), "of_helper"]
         for name, callee in itertools.pairwise(chain):
             sources[name] = f"import {callee}\n" + VALUE.replace("$", f"{callee}.value(x)")
@@ -213,7 +224,7 @@ class Project:
             self.findings.comparisons += 1
             if result != reference and (path, result[1]) != old:
                 self.findings.stale[path] += 1
-            if must_hit and path != "connection":
+            if must_hit and path not in UNSHARED:
                 self.findings.expected_hits += 1
                 self.findings.needless_misses.update([] if is_hit else [path])
 

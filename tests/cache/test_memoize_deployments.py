@@ -116,6 +116,27 @@ def test_a_setting_without_an_assignment_counts_by_its_value(project, tmp_path, 
         assert project.start().rate() == rate
 
 
+LOCAL_IMPORTS = {
+    "name": ("VAT = @", "from taxes import VAT", "VAT"),
+    "module": ("VAT = @", "import taxes", "taxes.VAT"),
+    "function": ("VAT = @\ndef get(): return VAT", "from taxes import get", "get()"),
+    "class": ("class Tax: VAT = @", "from taxes import Tax", "Tax.VAT"),
+    "branch": ("VAT = '7' if @ == '7' else '19'", "import taxes as module", "module.VAT"),
+}
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("name", LOCAL_IMPORTS)
+def test_a_setting_behind_a_local_import_counts(project, tmp_path, name):
+    text, statement, expression = LOCAL_IMPORTS[name]
+    text = "import pathlib\n" + text.replace("@", f"pathlib.Path({str(tmp_path / 'rate')!r}).read_text()")
+    project.write(taxes=text, prices=prices("", expression).replace("return", f"{statement}; return"))
+    for rate in ("19", "7"):
+        (tmp_path / "rate").write_text(rate)
+        function = project.start().rate
+        assert [function() for _ in range(3)] == [rate] * 3 and function.cache_info().hits
+
+
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("change", ["taxes.VAT['de'] = @", "taxes.VAT = {'de': @}", "taxes.VAT.update(de=@)"])
 def test_another_module_may_override_a_literal(project, change):
@@ -226,11 +247,10 @@ def worker(work):
 """
 
 
-@pytest.mark.slow
 def test_files_may_change_before_shmcache_is_imported(instance, prefix, tmp_path):
     """A master has preloaded the old code. Its workers share with each other, but not with the new code."""
     caches = f"import shmcache\ncache = shmcache.Cache({instance.url!r}, prefix={prefix!r}, timeout=60)"
-    application = prices("import os, taxes", "f'{taxes.VAT[\"de\"]} {os.getpid()}'")
+    application = prices("import os, taxes", "f'{sum(taxes.VAT.values())} {os.getpid()}'")
     Project(tmp_path).write(taxes=taxes("computed", 19), caches=caches, prices=application)
     old = """
 import taxes
@@ -249,6 +269,19 @@ print(prices.rate())
 """
     words = run(tmp_path, WORKER + old, taxes("computed", 7)) + run(tmp_path, WORKER + new)
     assert words[::2] == ["19", "19", "19", "7", "5"] and words[1] == words[3]
+
+
+def test_a_file_that_no_code_names_counts_and_a_moved_copy_hits(instance, prefix, tmp_path):
+    caches = f"import shmcache\ncache = shmcache.Cache({instance.url!r}, prefix={prefix!r}, timeout=60)"
+    program = "from prices import rate; print(rate(), rate.cache_info().hits)"
+    (first := tmp_path / "first").mkdir()
+    Project(first).write(caches=caches, prices=prices("", "__import__('taxes').VAT['de']"))
+    for rate in (19, 7):
+        Project(first).write(taxes=taxes("literal", rate))
+        # A file counts as changed under a process that starts within the same tick of the kernel.
+        time.sleep(0.02)
+        assert run(first, program) == [str(rate), "0"]
+    assert run(first.rename(tmp_path / "second"), program) == ["7", "1"]
 
 
 STATE = """

@@ -226,6 +226,9 @@ CONFIGURED = {
     "constant key": "D, K = {'a': {'b': N}}, 'a'\ndef f(): return D[K]['b']",
     "method": CLASS + "config = Config(N)\ndef f(): return config.get()",
     "argument": CLASS + "config = Config(N)\ndef f(): return (lambda one: one.rate)(config)",
+    "slots": "class C: __slots__ = ['rate', 'unset']\nc = C(); c.rate = N\ndef f(): return c.rate",
+    "slots of self": "class C:\n __slots__ = ['rate']\n def get(self): return self.rate\n"
+    "c = C(); c.rate = N\ndef f(): return c.get()",
 }
 
 
@@ -239,6 +242,14 @@ def module_function(cache, source, number):
 def test_the_named_configuration_of_a_module_counts(local, name):
     functions = [module_function(local, CONFIGURED[name], number) for number in (1, 1, 2)]
     assert [(f(), f.cache_info().hits) for f in functions] == [(1, 0), (1, 1), (2, 0)]
+
+
+def test_a_module_s_setting_counts_although_the_function_can_reach_its_setter(local):
+    setter = "def configure(value):\n global rate\n rate = int(value)\n"
+    f = module_function(local, f"rate = None\n{setter}def f():\n rate or configure(N)\n return rate", 1)
+    assert (f(), f()) == (1, 1)
+    f.__wrapped__.__globals__["configure"](2)
+    assert (f(), f(), f.cache_info().misses) == (2, 2, 2)
 
 
 def test_the_counters_and_times_that_a_module_keeps_do_not_count(local):
@@ -297,6 +308,27 @@ state = types.SimpleNamespace(inner=types.SimpleNamespace(calls=0), counts={'all
 def test_what_the_function_itself_changes_invalidates_nothing(script, body):
     program = f"{API}@cache.memoize\ndef f(x): {body}\nfor x in (1, 2, 1, 2): f(x)\n"
     assert script(program + "result = f.cache_info().misses") == 2
+
+
+@pytest.mark.parametrize("name", sorted(IN_PLACE.keys() - {"array", "nested"}))
+def test_another_task_s_change_during_a_load_counts(script, name):
+    setup, expression, change = IN_PLACE[name]
+    program = f"""import asyncio\n{setup}\ncalls = []
+@cache.memoize
+async def f(x):
+    calls.append(x)
+    rows = []
+    rows.append({expression})
+    await asyncio.sleep(0)
+    return rows[0]
+async def main():
+    first, task = await f(0), asyncio.create_task(f(1))
+    while len(calls) < 2: await asyncio.sleep(0)
+    {change}
+    return first, await task, await f(0), await f(1)
+result = asyncio.run(main())
+"""
+    assert script(program) == (1, 1, 2, 2)
 
 
 def test_a_notebook_hits_although_a_client_counts_its_calls(kernel):

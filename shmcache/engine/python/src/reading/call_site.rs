@@ -35,15 +35,15 @@ pub struct PyCallSite {
 /// Visits the objects that a holder refers to, until `visit` returns false. Returns whether it never did.
 fn each_content<'py>(holder: &Bound<'py, PyAny>, mut visit: impl FnMut(Bound<'py, PyAny>) -> bool) -> PyResult<bool> {
     let py = holder.py();
-    if let Ok(list) = holder.cast_exact::<PyList>() {
+    if holder.is_exact_instance(CELL.import(py, "types", "CellType")?) {
+        // An empty cell raises an error.
+        Ok(holder.getattr(intern!(py, "cell_contents")).map_or(true, visit))
+    } else if let Ok(list) = holder.cast_exact::<PyList>() {
         Ok(list.iter().all(visit))
     } else if let Ok(dict) = holder.cast_exact::<PyDict>() {
         Ok(dict.iter().all(|(key, value)| visit(key) && visit(value)))
     } else if let Ok(set) = holder.cast_exact::<PySet>() {
         Ok(set.iter().all(visit))
-    } else if holder.get_type().is(CELL.import(py, "types", "CellType")?) {
-        // An empty cell raises an error.
-        Ok(holder.getattr(intern!(py, "cell_contents")).map_or(true, visit))
     } else {
         let attributes = holder.getattr(intern!(py, "__dict__"))?;
         Ok(attributes
