@@ -122,6 +122,16 @@ LOCAL_IMPORTS = {
     "function": ("VAT = @\ndef get(): return VAT", "from taxes import get", "get()"),
     "class": ("class Tax: VAT = @", "from taxes import Tax", "Tax.VAT"),
     "branch": ("VAT = '7' if @ == '7' else '19'", "import taxes as module", "module.VAT"),
+    "definition": (
+        "if @ == '7':\n def get(): return '7'\nelse:\n def get(): return '19'",
+        "from taxes import get",
+        "get()",
+    ),
+    "backend": (
+        "class A: vat = '7'\nclass B: vat = '19'\ndef pick(name): return A() if name == '7' else B()\ntax = pick(@)",
+        "from taxes import tax",
+        "tax.vat",
+    ),
 }
 
 
@@ -282,6 +292,50 @@ def test_a_file_that_no_code_names_counts_and_a_moved_copy_hits(instance, prefix
         time.sleep(0.02)
         assert run(first, program) == [str(rate), "0"]
     assert run(first.rename(tmp_path / "second"), program) == ["7", "1"]
+
+
+ENVIRONMENT = """
+import enum, functools, os, pydantic_settings
+from os import environ as env
+NAMES = "OTHER", "IN_GLOBAL"
+class Name(enum.StrEnum): RATE = "IN_ENUM"
+class Settings(pydantic_settings.BaseSettings, env_prefix="SHOP_"): vat: str
+@functools.lru_cache
+def get_settings(): return Settings()
+def get(name="IN_DEFAULT"): return os.getenv(name)
+functions = [
+    lambda: [os.getenv(name) for name in ("OTHER", "IN_TUPLE")][1],
+    lambda: [os.getenv(name) for name in NAMES][1],
+    lambda: env["ALIASED"],
+    lambda: os.environ[Name.RATE],
+    lambda: get(),
+    lambda: get_settings().vat,
+]
+print(*(cache.memoize(one)() for one in functions))
+"""
+
+
+@pytest.mark.slow
+def test_the_environment_counts_however_the_code_names_it(instance, prefix, tmp_path):
+    caches = f"import shmcache\ncache = shmcache.Cache({instance.url!r}, prefix={prefix!r}, timeout=60)"
+    Project(tmp_path).write(prices=caches + ENVIRONMENT)
+    time.sleep(0.02)
+    names = "IN_TUPLE", "IN_GLOBAL", "ALIASED", "IN_ENUM", "IN_DEFAULT", "SHOP_VAT"
+    for rate in ("19", "7"):
+        assert run(tmp_path, "import prices", **dict.fromkeys(names, rate)) == [rate] * 6
+
+
+def test_environments_at_two_paths_share_a_release_if_their_packages_are_equal(tmp_path):
+    program = "from shmcache.cache.fingerprints.release import RELEASE; print(RELEASE.current({}))"
+    releases = []
+    for number, code in enumerate(("same", "same", "other")):
+        (info := tmp_path / f"{number}/site-packages/tool-1.dist-info").mkdir(parents=True)
+        local = "../../../bin/tool", "tool-1.dist-info/direct_url.json", "tool.pth"
+        lines = [f"tool.py,sha256={code},1", *(f"{name},sha256=at{number},1" for name in local)]
+        (info / "RECORD").write_text("\r\n".join(lines), newline="")
+        time.sleep(0.02)
+        releases += run(info.parents[1], program, PYTHONPATH=str(info.parent))
+    assert releases[0] == releases[1] != releases[2]
 
 
 STATE = """

@@ -1,6 +1,7 @@
 """In scripts and notebooks, a memoized function's global variables count by their values."""
 
 import builtins
+import contextlib
 import logging
 import os
 import re
@@ -143,6 +144,23 @@ def test_a_notebook_notices_changes_in_place_and_in_loops(kernel):
     assert run("seen = []\nfor config.rate in (2, 3): seen.append(f())\nseen") == [66, 69]
 
 
+def test_a_loop_may_add_an_attribute_to_a_class(script):
+    program = "class B: rate = 1\nclass C(B): pass" + function("C.rate") + "result = [f()]\n"
+    assert script(program + "for C.rate in (2, 3): result.append(f())") == [1, 2, 3]
+
+
+def test_a_long_list_of_numbers_counts_by_each_item(script):
+    program = "data = [0] * 300_000" + function("data[7]") + "result = [f()]\n"
+    assert script(program + "for data[7] in (2, 0): result.append(f())") == [0, 2, 0]
+
+
+def test_a_class_in_another_cell_counts_only_if_an_ignored_argument_may_have_it(kernel):
+    run, service = kernel(), "class Service:\n def get(self): return {}"
+    run("D = {'a': 1}" + function("D.get('a')") + "@cache.memoize(ignore=['s'])\ndef g(s): return s.get()")
+    found = [run(service.format(number), "f(), g(Service()), f.cache_info().misses") for number in (1, 2)]
+    assert found == [(1, 1, 1), (1, 2, 1)]
+
+
 def test_a_loop_may_assign_the_items_of_a_dict(script):
     program = "params = {'a': 0, 'b': 1}" + function("sum(dict(**params).values())")
     program += "result = [(f(), f()) for params['a'] in (1, 2)], f.cache_info().hits"
@@ -227,6 +245,14 @@ CONFIGURED = {
     "method": CLASS + "config = Config(N)\ndef f(): return config.get()",
     "argument": CLASS + "config = Config(N)\ndef f(): return (lambda one: one.rate)(config)",
     "slots": "class C: __slots__ = ['rate', 'unset']\nc = C(); c.rate = N\ndef f(): return c.rate",
+    "inherited slot": "class B: __slots__ = ['rate']\nclass C(B): pass\nc = C(); c.rate = N\n"
+    "def f(): return c.rate",
+    "read-only dict": "import types\nC = types.MappingProxyType({'rate': N})\ndef f(): return C['rate']",
+    "item of a local": "C = {'rate': N}\ndef f():\n out = {'rate': 0}\n out['rate'] += C['rate']\n"
+    " return out['rate']",
+    "attribute of a local": CLASS + "c = Config(N)\ndef f():\n out = Config(0)\n out.rate += c.get()\n"
+    " return out.rate",
+    "beside a counter": "C = {'rate': N, 'calls': 0}\ndef f():\n C['calls'] += 1\n return C['rate']",
     "slots of self": "class C:\n __slots__ = ['rate']\n def get(self): return self.rate\n"
     "c = C(); c.rate = N\ndef f(): return c.get()",
 }
@@ -245,7 +271,7 @@ def test_the_named_configuration_of_a_module_counts(local, name):
 
 
 def test_a_module_s_setting_counts_although_the_function_can_reach_its_setter(local):
-    setter = "def configure(value):\n global rate\n rate = int(value)\n"
+    setter = "def configure(value):\n global rate\n number = int(value)\n rate = number\n"
     f = module_function(local, f"rate = None\n{setter}def f():\n rate or configure(N)\n return rate", 1)
     assert (f(), f()) == (1, 1)
     f.__wrapped__.__globals__["configure"](2)
@@ -254,8 +280,44 @@ def test_a_module_s_setting_counts_although_the_function_can_reach_its_setter(lo
 
 def test_the_counters_and_times_that_a_module_keeps_do_not_count(local):
     source = "last, STATS = N, {'calls': N}\ndef f():\n global last\n last = last + 1\n STATS['calls'] += 1"
+    source += (
+        "\n api.call('a')\nclass Api:\n def call(self, url):\n  self.counts[url] += 1\n  self.at = clock()\n"
+    )
+    source += "api, clock = Api(), int\napi.counts, api.at = {'a': N}, N"
     functions = [module_function(local, source, number) for number in (1, 5)]
     assert [(f(), f.cache_info().hits) for f in functions] == [(None, 0), (None, 1)]
+
+
+CONTEXTS = {
+    "variable": ("import contextvars\nt = contextvars.ContextVar('t')", "t.set(@)", "t.get()"),
+    "object": (
+        CLASS + "import contextvars\nt = contextvars.ContextVar('t')",
+        "t.set(Config(@))",
+        "t.get().rate",
+    ),
+    "thread": ("import threading\nt = threading.local()", "t.rate = @", "getattr(t, 'rate', None)"),
+    "attribute": (CLASS + "import threading\nt = Config(threading.local())", "t.rate.id = @", "t.get().id"),
+    "asgiref": ("from asgiref.local import Local\nt = Local()", "t.rate = @", "t.rate"),
+    "flask": ("from flask import Flask, g\napp = Flask('a')", "g.rate = @", "g.rate"),
+}
+
+
+@pytest.mark.parametrize("name", CONTEXTS)
+def test_each_request_gets_the_result_for_its_own_context(local, name):
+    setup, assignment, expression = CONTEXTS[name]
+    source = f"{setup}\ndef enter(value): {assignment.replace('@', 'value')}\ndef f(): return {expression}"
+    f, results = module_function(local, source, 0), []
+    namespace = f.__wrapped__.__globals__
+
+    def request(tenant):
+        with namespace["app"].app_context() if name == "flask" else contextlib.nullcontext():
+            namespace["enter"](tenant)
+            results.append((f(), f()))
+
+    for tenant in (1, "1", 2, 1):
+        (thread := threading.Thread(target=request, args=[tenant])).start()
+        thread.join()
+    assert results == [(1, 1), ("1", "1"), (2, 2), (1, 1)] and f.cache_info().hits >= 4
 
 
 NESTED = "config = types.SimpleNamespace(model={'rate': 1})"
@@ -267,6 +329,7 @@ IN_PLACE = {
         "config.set(2)",
     ),
     "helper": (CLASS + "config = Config(1)\ndef get(one): return one.rate", "get(config)", "config.rate = 2"),
+    "replaced": (CLASS + "config = Config(1)", "config.get()", "Config.get = lambda _: 2"),
     "copied": (CLASS + "config = Config(1)", "Config(config.rate).get()", "config.rate = 2"),
     "dict": ("config = {'rate': 1}", "config['rate']", "config['rate'] = 2"),
     "nested": (NESTED, "config.model.get('rate')", "config.model.update(rate=2)"),
@@ -310,7 +373,7 @@ def test_what_the_function_itself_changes_invalidates_nothing(script, body):
     assert script(program + "result = f.cache_info().misses") == 2
 
 
-@pytest.mark.parametrize("name", sorted(IN_PLACE.keys() - {"array", "nested"}))
+@pytest.mark.parametrize("name", sorted(IN_PLACE.keys() - {"array", "nested", "replaced"}))
 def test_another_task_s_change_during_a_load_counts(script, name):
     setup, expression, change = IN_PLACE[name]
     program = f"""import asyncio\n{setup}\ncalls = []
