@@ -252,6 +252,9 @@ CONFIGURED = {
     " return out['rate']",
     "attribute of a local": CLASS + "c = Config(N)\ndef f():\n out = Config(0)\n out.rate += c.get()\n"
     " return out.rate",
+    "attribute of a dict": "class C(dict): __getattr__ = dict.get\nc = C(rate=N)\ndef f(): return c.rate",
+    "default of a context": "import contextvars\nt = contextvars.ContextVar('t', default=N)\n"
+    "def f(): return t.get()",
     "beside a counter": "C = {'rate': N, 'calls': 0}\ndef f():\n C['calls'] += 1\n return C['rate']",
     "slots of self": "class C:\n __slots__ = ['rate']\n def get(self): return self.rate\n"
     "c = C(); c.rate = N\ndef f(): return c.get()",
@@ -268,6 +271,30 @@ def module_function(cache, source, number):
 def test_the_named_configuration_of_a_module_counts(local, name):
     functions = [module_function(local, CONFIGURED[name], number) for number in (1, 1, 2)]
     assert [(f(), f.cache_info().hits) for f in functions] == [(1, 0), (1, 1), (2, 0)]
+
+
+LIMITER = """
+from time import monotonic
+class Limiter:
+    next = last = 0
+    def wait(self, gap):
+        now = monotonic()
+        self.tokens = now - self.next + self.tokens
+        self.next = monotonic() + gap
+    def observe(self, seconds): self.last = seconds
+limiter = Limiter()
+limiter.tokens = 0
+def request(number): limiter.wait(number); limiter.observe(number)
+def f(): request(0)
+"""
+
+
+def test_other_code_may_use_the_function_s_rate_limiter_and_timer(local):
+    f = module_function(local, LIMITER, 0)
+    for number in range(3):
+        f.__wrapped__.__globals__["request"](number)
+        f()
+    assert f.cache_info().hits == 2
 
 
 def test_a_module_s_setting_counts_although_the_function_can_reach_its_setter(local):
@@ -288,12 +315,20 @@ def test_the_counters_and_times_that_a_module_keeps_do_not_count(local):
     assert [(f(), f.cache_info().hits) for f in functions] == [(None, 0), (None, 1)]
 
 
+VARIABLE = "import contextvars\nt = contextvars.ContextVar('t')"
 CONTEXTS = {
-    "variable": ("import contextvars\nt = contextvars.ContextVar('t')", "t.set(@)", "t.get()"),
+    "variable": (VARIABLE, "t.set(@)", "t.get()"),
     "object": (
-        CLASS + "import contextvars\nt = contextvars.ContextVar('t')",
+        CLASS + VARIABLE,
         "t.set(Config(@))",
         "t.get().rate",
+    ),
+    "method": (CLASS + VARIABLE, "t.set(Config(Config(@)))", "t.get().get().get()"),
+    "stack": (VARIABLE, "t.set([{'user': {'org': @}}])", "t.get()[-1]['user']['org']"),
+    "proxy": (
+        CLASS + VARIABLE + "\nfrom werkzeug.local import LocalProxy\ntenant = LocalProxy(t)",
+        "t.set(Config(@))",
+        "tenant.get()",
     ),
     "thread": ("import threading\nt = threading.local()", "t.rate = @", "getattr(t, 'rate', None)"),
     "attribute": (CLASS + "import threading\nt = Config(threading.local())", "t.rate.id = @", "t.get().id"),
@@ -318,6 +353,19 @@ def test_each_request_gets_the_result_for_its_own_context(local, name):
         (thread := threading.Thread(target=request, args=[tenant])).start()
         thread.join()
     assert results == [(1, 1), ("1", "1"), (2, 2), (1, 1)] and f.cache_info().hits >= 4
+
+
+def test_the_named_parts_of_flask_s_request_count(local):
+    import flask
+
+    f, app = (
+        module_function(local, "from flask import request\ndef f(): return request.args['u']", 0),
+        flask.Flask("a"),
+    )
+    for number, user in enumerate("aab"):
+        with app.test_request_context(f"/{number}?u={user}"):
+            assert f() == user
+    assert f.cache_info().hits == 1
 
 
 NESTED = "config = types.SimpleNamespace(model={'rate': 1})"

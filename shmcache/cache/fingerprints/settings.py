@@ -30,10 +30,15 @@ def _flask_config(words: Collection[str]) -> Settings:
 
 
 def _environment(texts: Iterable[str]) -> Settings:
-    names = [text for text in texts if text.isidentifier() and text.isascii()]
+    given = set(os.environ)
+    names = [
+        text
+        for text in texts
+        if text.isascii() and ((text.isupper() and text.isidentifier()) or text in given)
+    ]
     # `os.environ` would encode the name in every hit.
     places = [(os.environb._data, name.encode()) for name in names]  # type: ignore[attr-defined]
-    return {name: os.environ[name] for name in names if name in os.environ}, places
+    return {name: os.environ[name] for name in names if name in given}, places
 
 
 def _pydantic_settings(library: Any, kind: Any, words: Collection[str]) -> Settings:
