@@ -128,7 +128,8 @@ LOCAL_IMPORTS = {
         "get()",
     ),
     "backend": (
-        "class A: vat = '7'\nclass B: vat = '19'\ndef pick(name): return A() if name == '7' else B()\ntax = pick(@)",
+        "class A: vat = '7'\nclass B: vat = '19'\n"
+        "def pick(name): return A() if name == '7' else B()\ntax = pick(@)",
         "from taxes import tax",
         "tax.vat",
     ),

@@ -63,7 +63,7 @@ class Assignments:
 
 
 def written_names(functions: Iterable[tuple[FunctionType, Facts]], words: set[str], root: object) -> set[str]:
-    """All methods of a script's class are read, but only the named ones can have run. `root`: a code object."""
+    """All methods of a script's class are read, but only named ones can have run. `root`: a code object."""
     found = set[str]()
     for function, facts in functions:
         scope, _, name = function.__code__.co_qualname.rpartition(".")
