@@ -57,7 +57,10 @@ class Archive:
         check_credentials(self.url)
         try:
             if self._folder is not None:
-                self._store: obstore.store.ObjectStore = LocalStore(self._folder, mkdir=create)
+                if create:
+                    with contextlib.suppress(OSError):
+                        self._folder.mkdir(0o700, parents=True)
+                self._store: obstore.store.ObjectStore = LocalStore(self._folder)
                 if create:
                     # It may be new, and so may the folders above it.
                     _sync(self._folder, *self._folder.parents)
@@ -115,40 +118,47 @@ class Archive:
             return (datetime.datetime.now(datetime.UTC) - put_at).total_seconds()
 
     def put(self, name: str, data: bytes) -> None:
-        with self._saying(name):
+        with self._putting(name):
             obstore.put(self._store, name, data)
-        self._sync(name)
 
     def create(self, name: str, data: bytes) -> bool:
         """Put it if there is none of that name; False if there is."""
-        with self._saying(name):
+        with self._putting(name):
             try:
                 obstore.put(self._store, name, data, mode="create")
             except AlreadyExistsError:
                 return False
-            except (BaseError, PermissionError) as error:
-                if not isinstance(error, (NotSupportedError, PermissionError)) and "NotImplemented" not in str(error):
+            except (BaseError, PermissionError, NotImplementedError) as error:
+                if not isinstance(error, (NotSupportedError, PermissionError, NotImplementedError)) and "NotImplemented" not in str(error):
                     raise
                 # A store that knows no such condition (a folder: no links): as near as it comes.
                 if name in self.list(name.rpartition("/")[0]):
                     return False
                 obstore.put(self._store, name, data)
-        self._sync(name)
         return True
 
     def put_file(self, name: str, path: Path) -> None:
         """In parts, several at a time; it is there when all are. Raises also FileNotFoundError if the local file is gone."""
-        with path.open("rb") as file, self._saying(name):
+        with path.open("rb") as file, self._putting(name):
             size = part_bytes(os.fstat(file.fileno()).st_size)
             at_once = max(1, ARCHIVE_PARTS_AT_ONCE * ARCHIVE_PART_BYTES // size)
             obstore.put(self._store, name, file, chunk_size=size, max_concurrency=at_once)
-        self._sync(name)
 
-    def _sync(self, name: str) -> None:
-        """Have a folder's disk keep what was put, with all folders on the way."""
-        if self._folder is not None:
-            path = self._folder / name
-            _sync(path, *path.parents[: len(Path(name).parts)])
+    @contextlib.contextmanager
+    def _putting(self, name: str) -> Iterator[None]:
+        """In a directory, the object becomes as private as the data directory, and durable."""
+        paths = [self._folder / part for part in (Path(name), *Path(name).parents)] if self._folder else []
+        with self._saying(name):
+            # obstore would create them for all users to read. A disk without modes refuses chmod.
+            for directory in reversed(paths[1:-1]):
+                with contextlib.suppress(OSError):
+                    directory.mkdir(0o700, exist_ok=True)
+                    directory.chmod(0o700)
+            yield
+        if paths:
+            with contextlib.suppress(OSError):
+                paths[0].chmod(0o600)
+            _sync(*paths)
 
     def crc32(self, name: str) -> int:
         """Of the object as it is read back."""

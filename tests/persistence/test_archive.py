@@ -112,6 +112,14 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
 
 
 @pytest.mark.slow
+def test_a_store_without_conditional_puts(s3: S3, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (s3.environment | {"AWS_CONDITIONAL_PUT": "disabled"}).items():
+        monkeypatch.setenv(name, value)
+    archive = Archive(s3.url, retries=0)
+    assert [archive.create("owners/1", data) for data in (b"first", b"second")] == [True, False]
+    assert archive.read("owners/1") == b"first"
+
+
 def test_last_words(tmp_path: Path, s3: S3) -> None:
     """An ordered stop leaves nothing behind."""
     with archiving(tmp_path, s3.url, environment=s3.environment, archive_every="1h") as instance:
