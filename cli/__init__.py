@@ -13,6 +13,9 @@ def main() -> None:
         with one_line_errors():
             if shortcut.run(sys.argv[1:]):
                 return
+        from shmcache.protocol.connections.command_line import hide_passwords
+
+        hide_passwords()
         from .app import run
 
         run()

@@ -186,7 +186,12 @@ def load(
         reason = first["msg"].removeprefix("Value error, ")
         raise ConfigError(f"{option_name}: {reason}, got {value!r} (from {source})") from None
     ports = expand_ports(config.network, config.replication, config.channels, config.cluster)
-    return config.model_copy(update={**ports, "security": expand_keys(config.security)})
+    security, resp = expand_keys(config.security), config.resp
+    is_protected = (resp.resp or resp.resp_tls) and (resp.resp_password or resp.resp_password_file or resp.resp_acl_file)
+    if is_protected and security.curve == "auto":
+        # Otherwise any user of the host could bypass the password at a loopback address.
+        security = security.model_copy(update={"curve": "on"})
+    return config.model_copy(update={**ports, "security": security})
 
 
 def reference() -> str:

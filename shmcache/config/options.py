@@ -182,7 +182,7 @@ class SecurityConfig(Group):
 
     curve: Literal["auto", "on", "off"] = Field(
         default="auto",
-        description="Encrypt and authenticate tcp connections with CURVE; `auto`: on all addresses but loopback.",
+        description="Encrypt and authenticate tcp connections with CURVE; `auto`: on all addresses but loopback, and there too if the Redis port has a password or an ACL file.",
     )
     keys: str = Field(
         default="",

@@ -57,7 +57,7 @@ class RespConfig(Group):
 
     resp_password: str = Field(
         default="",
-        description="Password of the user `default`. Other users of the host can read a command line, so prefer the environment variable or a file.",
+        description="Password of the user `default`. Other users of the host can read a command line until the server has started, so prefer the environment variable or a file.",
     )
     resp_password_file: str = Field(default="", description="File with the password for Redis clients as its only line, mode 0600.")
     resp_acl_file: str = Field(

@@ -4,6 +4,7 @@ import sys
 
 from ..config import load
 from ..errors import ConfigError
+from ..protocol.connections.command_line import hide_passwords
 from . import run
 from .common import exit_codes
 
@@ -17,6 +18,7 @@ def _arguments(words: list[str]) -> dict[str, str]:
 
 
 if __name__ == "__main__":
+    hide_passwords()
     try:
         arguments = _arguments(sys.argv[1:])
         config_file = arguments.pop("config", None)

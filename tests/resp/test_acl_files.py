@@ -75,12 +75,3 @@ def test_the_server_starts_logs_and_saves_the_rules(tmp_path):
             admin.acl_save()
         assert "+pfdebug" in instance.log()
     assert all(text in path.read_text() for text in ("+psync", "-client|capa", "db=1,2"))
-
-
-@pytest.mark.parametrize(("password", "is_ignored"), [("saved", False), ("changed", True)])
-def test_a_password_that_the_file_overrides_is_logged(tmp_path, password, is_ignored):
-    (path := tmp_path / "users.acl").write_text("user default on >saved ~* +@all\n")
-    options = {"resp": "127.0.0.1:0", "resp_acl_file": str(path), "resp_password": password}
-    with running_instance(workers=1, **options) as instance:
-        assert ("resp_password is ignored" in instance.log()) == is_ignored
-        assert password not in instance.log()

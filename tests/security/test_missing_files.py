@@ -43,12 +43,13 @@ def acl_checks(instance):
 @pytest.mark.slow
 def test_terminal_log_and_doctor_warn_until_the_acl_file_is_saved(tmp_path):
     (tmp_path / "users.acl").write_text("user default off\n")
-    with running_instance(resp="127.0.0.1:0", resp_acl_file=str(tmp_path / "user.acl")) as instance:
+    options = {"resp_acl_file": str(tmp_path / "user.acl"), "resp_password": "first"}
+    with running_instance(resp="127.0.0.1:0", **options) as instance:
         (check,) = acl_checks(instance)
         assert check["level"] == "warn"
         for text in (instance.ready_line, instance.log(), check["finding"]):
-            assert "has no password" in text
+            assert "only the user `default`" in text
             assert f"similar files: {tmp_path}/users.acl" in text
-        with redis.Redis(port=instance.resp_port) as client:
+        with redis.Redis(port=instance.resp_port, password="first") as client:
             client.acl_save()
         assert not acl_checks(instance)

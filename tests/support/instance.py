@@ -247,6 +247,9 @@ def instance_folder(
             "log_level": "debug",
             "log_format": "json",
         }
+        if "listen" not in config and config.keys() & {"resp_password", "resp_password_file", "resp_acl_file"}:
+            # The address above would need keys.
+            options["curve"] = "off"
         instance = RunningInstance(Path(folder), options | config, prefix=prefix, environment=environment)
         try:
             yield instance

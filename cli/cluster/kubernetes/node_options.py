@@ -17,6 +17,7 @@ from shmcache.persistence.blocks import open_cipher
 from shmcache.persistence.credentials import check_credentials
 from shmcache.protocol.connections.curve import is_loopback
 from shmcache.server.common.settings import TlsSettings
+from shmcache.server.gateway.acl.users import DEFAULT, User
 from shmcache.server.gateway.tls import make_context
 from shmcache.server.supervisor.joining import check_options, etcd_settings
 from shmcache.server.supervisor.plan import check_sentinel, needs_keeper
@@ -91,6 +92,9 @@ def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequen
     warnings = [_about(name, text) for name, text in _doubts(deployment, options, config)]
     files = {name: read(Path(options[name])) for name, read in FILE_READERS.items() if options.get(name)}
     _check_files(options, files, config)
+    if "resp_acl_file" in files and _default_user(Path(options["resp_acl_file"])):
+        # A node refuses a password that the file contradicts.
+        del options["resp_password_file"]
     options |= {name: f"{PRIVATE}/{name}" for name in files}
     # An operator's key must also be authorized, as each `.pub` file of that directory is.
     for number, key in enumerate(files.get("operator_keys", b"").split()):
@@ -255,11 +259,14 @@ def _check_certificate(paths: Mapping[str, str]) -> None:
     make_context(TlsSettings(listen="", host="", port=0, cert=cert, key=key, ca=ca, clients="required"))
 
 
-def _check_users(path: Path, config: Config) -> None:
+def _default_user(path: Path) -> User | None:
     from shmcache.server.gateway import catalogue  # noqa: F401 (registers the commands that rules name)
     from shmcache.server.gateway.acl.shared import read_users
-    from shmcache.server.gateway.acl.users import DEFAULT
 
-    default = read_users(path).get(DEFAULT)
+    return read_users(path).get(DEFAULT)
+
+
+def _check_users(path: Path, config: Config) -> None:
+    default = _default_user(path)
     if default is not None and default.is_open and config.resp.resp_protected:
         raise _refusal("resp_acl_file", "its user `default` has no password, and every pod could connect")

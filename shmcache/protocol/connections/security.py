@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 
 
 def _how(endpoint: str, mode: str) -> str:
-    why = "curve is on" if mode == "on" else f"{endpoint} is not loopback, so other hosts can reach it"
+    why = f"{endpoint} is not loopback, so other hosts can reach it"
+    if mode == "on" and curve.is_loopback(endpoint):
+        why = f"curve is on, also for {endpoint}, because of --curve on or the Redis port's password or ACL file"
     return (
         f"{why}: create a key pair with `shmcache keys generate server`, then pass --server-key server.key "
         "and the clients' public keys as --authorized DIRECTORY; or turn encryption off with --curve off"

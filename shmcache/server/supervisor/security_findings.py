@@ -43,10 +43,7 @@ def _consequence(config: Config, option: str) -> str:
     resp = config.resp
     if option != "resp_acl_file" or not (resp.resp or resp.resp_tls):
         return ""
-    has_password = resp.resp_password or resp.resp_password_file
-    return ", so the server started with only the user `default`" + (
-        "" if has_password else ", which has no password and may run every command"
-    )
+    return ", so the server started with only the user `default`"
 
 
 def missing_files(config: Config) -> list[dict[str, str]]:

@@ -210,6 +210,13 @@ def test_users_that_serve_would_refuse_are_refused(generate, tmp_path, rules, ca
     refused(generate(*OWN_ETCD, *options(f"resp-acl-file={tmp_path / 'users.acl'}")), cause)
 
 
+@pytest.mark.parametrize(("user", "has_password"), [("app", True), ("default", False)])
+def test_an_acl_file_with_the_default_user_replaces_the_password(generate, tmp_path, user, has_password):
+    (tmp_path / "users.acl").write_text(f"user {user} on >own\n")
+    found = parsed(generate(*OWN_ETCD, *options(f"resp-acl-file={tmp_path / 'users.acl'}")))
+    assert ("--resp-password-file" in json.dumps(template_of(found))) == has_password
+
+
 def test_each_change_of_the_secret_replaces_the_nodes_but_not_etcd(generate, tmp_path):
     words = *OWN_ETCD, *options(f"resp-acl-file={tmp_path / 'users.acl'}")
     templates = []

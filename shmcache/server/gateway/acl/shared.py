@@ -70,12 +70,20 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
     file = Path(acl_file)
     # ACL SAVE makes a file that is not there yet.
     users = read_users(file) if acl_file and (file.exists() or not file.parent.is_dir()) else {}
+    if acl_file and not users and not password:
+        raise ConfigError(
+            f"resp_acl_file: {file} {'has no user' if file.exists() else 'does not exist'}, so any client could run every command: "
+            "restore the file, or start with --resp-password-file FILE and run ACL SAVE"
+        )
     for user in users.values() if log is not None else ():
         user.log_unsupported(log)
     if DEFAULT not in users:
         users = {DEFAULT: default_user(password)} | users
-    elif log is not None and password and set(default_user(password).passwords) != set(users[DEFAULT].passwords):
-        log.warning("resp_password is ignored: the ACL file defines the user default with other passwords", path=acl_file)
+    elif password and (users[DEFAULT].is_open or not users[DEFAULT].accepts(password.encode("utf-8", "surrogateescape"))):
+        raise ConfigError(
+            f"resp_password: {file} defines the user default without this password: "
+            "remove that line to use the password, or start without a password to use the file"
+        )
     path = users_path(folder, instance)
     try:
         write_users(path, users)
