@@ -324,6 +324,8 @@ CONTEXTS = {
         "t.get().rate",
     ),
     "method": (CLASS + VARIABLE, "t.set(Config(Config(@)))", "t.get().get().get()"),
+    "class": (VARIABLE, "t.set(type('T', (), {'id': @}))", "t.get().id"),
+    "backend": (VARIABLE, "t.set(type(repr(@), (), {'get': lambda _: @})())", "t.get().get()"),
     "stack": (VARIABLE, "t.set([{'user': {'org': @}}])", "t.get()[-1]['user']['org']"),
     "proxy": (
         CLASS + VARIABLE + "\nfrom werkzeug.local import LocalProxy\ntenant = LocalProxy(t)",
