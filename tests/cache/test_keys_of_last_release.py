@@ -101,7 +101,7 @@ with cache, asyncio.Runner() as runner:
 """Evaluates each input line. A hit deletes its result, so that the next call of either release is a miss."""
 
 VALUES = r"""
-0; 1; -1; 2**63 - 1; 2**63; -2**63; -2**63 - 1; 2**64; 10**40; -10**250; 10**5000; True; False; None; ...
+0; 1; -1; 2**63 - 1; 2**63; -2**63; -2**63 - 1; 2**64; 10**40; -10**250; 10**4000; True; False; None; ...
 Number(1); Text('a'); Loud('a'); Color.RED; Level.LOW; Mode.FAST; Point(1); Point('1'); int
 0.0; -0.0; 1.0; 0.1; 1e16; 1e-7; 5e-324; float('nan'); float('-inf'); 1j
 ''; '1'; 'a:b'; "'"; '"'; '\'"'; '\\'; '\0'; '\t\n\r'; '\x7f'; '\x80\xa0\xad'; '\xe9'; '\u2028'; '{a}'

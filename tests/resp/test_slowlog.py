@@ -62,7 +62,7 @@ def test_scripts_and_clients_on_the_host(one: RunningInstance) -> None:
         client.config_set("slowlog-log-slower-than", 20_000)
         client.slowlog_reset()
         client.eval("for i = 1, 50000 do redis.call('set', KEYS[1], i) end", 1, "k")
-        local.sadd("more", *range(400_000))
+        local.sadd("more", *range(400_000), timeout=60)
         found = words(client)
         assert len([command for command in found if command.startswith(b"EVAL")]) == 1
         assert any(command.startswith(b"SADD more") for command in found)

@@ -96,6 +96,8 @@ def test_a_swap_waits_for_a_slow_disk(tmp_path: Path) -> None:
     """Each shard's values are several times its log."""
     slow, sizes = SlowWork(tmp_path), [5_000] * 99 + [200_000]
     options = {"data_dir": tmp_path / "data", "aof": "everysec", "log_size": "2MB", "memory": "128MB"}
+    # The AOF grows to 70 MB, and only a gap is to start a snapshot.
+    options["auto_aof_rewrite_min_size"] = "1GB"
     with running_instance(workers=4, resp="127.0.0.1:0", environment=slow.environment, **options) as instance:
         with redis.Redis(port=instance.resp_port) as client:
             for at in range(50):
