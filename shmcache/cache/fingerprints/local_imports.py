@@ -53,8 +53,10 @@ def is_fixed(owner: object, variables: Variables, name: str, value: Any) -> bool
         return False
     if literal or not is_code(value):
         return any(type(one) is type(value) and one == value for one in literal)
-    if isinstance(value, ModuleType) or getattr(value, "__name__", None) != name:
-        return isinstance(value, ModuleType)
+    if isinstance(value, ModuleType):
+        return True
+    if getattr(value, "__name__", None) != name:
+        return False
     # The module that defines it may have chosen among several definitions.
     home = str(getattr(value, "__module__", module))
     is_library = not is_application(getattr(sys.modules.get(home), "__dict__", {}))

@@ -1,6 +1,6 @@
 """What the code that a function names may change itself, such as a counter or a log.
 
-A wrong answer here must cost only a miss. So nothing counts as the code's own unless an assignment shows it.
+A variable that is wrongly taken for the code's own gives an old result; the opposite error costs a miss.
 """
 
 from collections import defaultdict

@@ -18,6 +18,7 @@ from ....limits import ACL_FILE_BYTES_MAX
 from ....protocol.files import decode_text, replacing
 from ....protocol.shm.names import users_name
 from ....protocol.shm.regions import create_region, unlink_own, unlink_region
+from ...common.acl.permissions import to_bytes
 from .users import DEFAULT, BadRule, User, default_user, parse
 
 _TURN_BYTES = 8
@@ -79,7 +80,7 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
         user.log_unsupported(log)
     if DEFAULT not in users:
         users = {DEFAULT: default_user(password)} | users
-    elif password and (users[DEFAULT].is_open or not users[DEFAULT].accepts(password.encode("utf-8", "surrogateescape"))):
+    elif password and (users[DEFAULT].is_open or not users[DEFAULT].accepts(to_bytes(password))):
         raise ConfigError(
             f"resp_password: {file} defines the user default without this password: "
             "remove that line to use the password, or start without a password to use the file"
